@@ -69,11 +69,32 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     context: tuple[int, ...] = ()
     without: tuple[str, ...] = ()
     unproven: str = ""
+    obligation: str = ""
+    """The obligation that this anomaly breaks, such as `node:n1`. Empty for the obligation with the checker's name."""
 
     @property
     def proof(self) -> tuple[int, ...]:
         """The witness without its context."""
         return tuple(i for i in self.witness if i not in self.context)
+
+
+class Proof(msgspec.Struct, frozen=True):
+    """What a history shows about one obligation (checkers/obligations.py). Make it with `met` or `unmet`."""
+
+    obligation: str
+    is_met: bool
+    text: str
+    """What proves the obligation, or why it is still open."""
+
+
+def met(obligation: str, evidence: str) -> Proof:
+    """Says that the history proves an obligation. `evidence` says what was seen."""
+    return Proof(obligation, True, evidence)
+
+
+def unmet(obligation: str, reason: str) -> Proof:
+    """Says that the history neither proves nor breaks an obligation. `reason` says what is missing."""
+    return Proof(obligation, False, readable(reason))
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,6 +113,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     evidence: dict[str, Any] = {}
     not_judged: str = ""
     """What a valid verdict does not exclude, such as stale reads of a set. Empty if the checker judged everything."""
+    proofs: tuple[Proof, ...] = ()
+    """One for each obligation, if the checker decides several, such as one for each node."""
 
     @property
     def fails(self) -> bool:
@@ -261,6 +284,7 @@ def conclude(
     evidence: dict[str, Any] | None = None,
     judged: bool | None = None,
     not_judged: Iterable[str] = (),
+    proofs: Iterable[Proof] = (),
 ) -> Verdict:
     """Makes a verdict. It is 'invalid' if there are anomalies, else 'unknown' if `undecided` gives a reason, else
     'valid'.
@@ -268,7 +292,7 @@ def conclude(
     `checker` is the checker or its name. A checker may have an attribute `rank`, which lists its kinds of anomaly, worst
     first. The verdict's evidence combines `counts`, `evidence` and `undecided` with the number of anomalies of each
     kind. By default, the verdict affects the run's verdict only if the header declares the guarantee. `judged`
-    overrides this.
+    overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'.
     """
     name, rank = (checker, ()) if isinstance(checker, str) else (checker.name, getattr(checker, "rank", ()))
     kinds: Counter[str] | None = None
@@ -290,6 +314,8 @@ def conclude(
     if not isinstance(undecided, str):
         found |= capped("undecided", undecided)
         undecided = "".join(undecided[:1]) + and_more(len(undecided) - 1)
+    proofs = tuple(proofs)
+    undecided = undecided or next((each.text for each in proofs if not each.is_met), "")
     if described:
         valid, reason = Valid.INVALID, described[0].sentence
         if others := len(described) - 1 + more:
@@ -305,6 +331,7 @@ def conclude(
         more=more,
         evidence=found,
         not_judged="; ".join(dict.fromkeys(filter(None, not_judged))),
+        proofs=proofs,
     )
 
 
@@ -323,7 +350,13 @@ Step = tuple[Operation, str]
 
 
 def anomaly(
-    kind: str, key: Any, sentence: str, steps: Iterable[Step], *, context: Iterable[Step] = ()
+    kind: str,
+    key: Any,
+    sentence: str,
+    steps: Iterable[Step],
+    *,
+    context: Iterable[Step] = (),
+    obligation: str = "",
 ) -> Anomaly:
     """Makes an anomaly with its witness. Only the first OPERATIONS_MAX `steps` are kept, so the most important ones must come first.
 
@@ -346,6 +379,7 @@ def anomaly(
         witness=tuple(order),
         why=tuple(readable(why[index]) for index in order),
         context=tuple(index for index in order if index not in needed),
+        obligation=obligation,
     )
 
 
