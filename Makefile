@@ -17,4 +17,5 @@ test:
 
 # Writes the documentation to build/site. A broken link is an error.
 docs:
+	rm -rf build/site # Sphinx keeps the pages of deleted files
 	sphinx-build --quiet --jobs auto --fresh-env --fail-on-warning --doctree-dir build/doctrees --conf-dir docs/site . build/site

@@ -49,13 +49,19 @@ def score(mutant: Mutant, seeds: int = SEEDS_MAX) -> Score:
 
 
 def headline(scores: Sequence[Score]) -> str:
-    """Returns one sentence with the result."""
+    """Returns the result, and says what it does not show."""
     found = [s.runs for s in scores if s.seen_by]
     sentence = f"{len(found)} of {len(scores)} planted bugs found"
     if not found:
         return f"{sentence}."
     runs = median(found)
-    return f"{sentence}, after {runs:g} run{'' if runs == 1 else 's'} each (median)."
+    from_inside = sum(s.seen_by == ("promises",) for s in scores)
+    return (
+        f"{sentence}, after {runs:g} run{'' if runs == 1 else 's'} each (median). "
+        "Each bug ran with a workload and faults that were chosen for it. "
+        f"{from_inside} of them {'was' if from_inside == 1 else 'were'} found only by the checker `promises`, "
+        "which looks inside the built-in store and cannot judge your database."
+    )
 
 
 def table(scores: Sequence[Score]) -> str:

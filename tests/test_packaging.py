@@ -5,9 +5,11 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from collections import Counter
 from pathlib import Path
 
 import pytest
+from unpublished import HUNT, needs_hunt, traces, traces_in
 
 from sunder.store import versions
 
@@ -18,36 +20,81 @@ def test_modules_load_from_the_paths_that_git_and_debuggers_know() -> None:
     assert versions.__file__ == str(TOP / "store" / "versions.py")
 
 
-@pytest.mark.slow
-def test_a_copy_without_links_can_be_installed(tmp_path: Path) -> None:
-    """Links may be missing after a zip archive is unpacked, because some programs turn them into small text files."""
-    files = subprocess.run(
+def tracked() -> list[str]:
+    return subprocess.run(
         ["git", "ls-files"], cwd=TOP, check=True, capture_output=True, text=True
     ).stdout.split()
-    for file in files:
-        if not file.startswith("tests/"):
-            (tmp_path / "copy" / file).parent.mkdir(parents=True, exist_ok=True)
-            if (TOP / file).is_symlink():
-                (tmp_path / "copy" / file).write_text(str((TOP / file).readlink()))
-            else:
-                shutil.copy(TOP / file, tmp_path / "copy" / file)
-    subprocess.run(
-        [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, tmp_path / "copy"],
-        check=True,
-    )
-    (wheel,) = tmp_path.glob("*.whl")
+
+
+@pytest.fixture(scope="module")
+def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Builds a source archive and a wheel from a copy without links, and unpacks them into `source` and `installed`.
+
+    Links may be missing after a zip archive is unpacked, because some programs turn them into small text files.
+    """
+    folder = tmp_path_factory.mktemp("built")
+    for file in tracked():
+        (folder / "copy" / file).parent.mkdir(parents=True, exist_ok=True)
+        if (TOP / file).is_symlink():
+            (folder / "copy" / file).write_text(str((TOP / file).readlink()))
+        else:
+            shutil.copy(TOP / file, folder / "copy" / file)
+    # With both options, the wheel is built from the copy and not from the archive, as `pip install .` does.
+    build = [sys.executable, "-m", "build", "--sdist", "--wheel", "--outdir", folder, folder / "copy"]
+    subprocess.run(build, cwd=folder, check=True)
+    (wheel,), (source,) = folder.glob("*.whl"), folder.glob("*.tar.gz")
     with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(tmp_path / "installed")
+        archive.extractall(folder / "installed")
+    (folder / "source").mkdir()
+    subprocess.run(["tar", "-xf", source, "-C", folder / "source"], check=True)
+    return folder
+
+
+@needs_hunt
+def test_only_the_hunt_describes_unreported_bugs() -> None:
+    files = [TOP / file for file in tracked() if not file.startswith("hunt/")]
+    assert traces(TOP, [file for file in files if file.is_file()]) == []
+
+
+@needs_hunt
+def test_every_report_and_script_of_the_hunt_would_be_noticed_under_another_name(tmp_path: Path) -> None:
+    files = [*HUNT.glob("*.md"), *HUNT.glob("reports/*"), *HUNT.glob("scripts/*_alone.*")]
+    for number, file in enumerate(files):
+        shutil.copy(file, tmp_path / f"{number}.md")
+    assert len(traces_in(tmp_path)) == len(files) > 10
+
+
+@needs_hunt
+def test_the_readme_counts_the_bugs_as_the_record_of_the_hunt_does() -> None:
+    table = (HUNT / "README.md").read_text("utf-8").partition("|---|\n")[2].partition("\n\n")[0]
+    found = Counter(row.split(" | ")[3] for row in table.splitlines())
+    unaimed, aimed = "a run that nobody aimed", "a client or schedule written for a suspicion"
+    never = "never shown by a run of sunder"
+    for page in (TOP / "README.md", HUNT / "README.md"):
+        text = page.read_text("utf-8")
+        assert f" {found.total()} bugs " in text
+        assert f" {found[unaimed]} came from {unaimed}" in text
+        assert f" {found[aimed]} came from {aimed}" in text
+        assert f" {found[never]} were {never}" in text
+
+
+@pytest.mark.slow
+def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> None:
+    if HUNT.is_dir():
+        assert traces_in(built / "installed") == []
+        assert traces_in(built / "source") == []
     modules = {
-        f for f in files if f.endswith(".py") and not f.startswith(("tests/", "docs/", "sunder/", "setup.py"))
+        f
+        for f in tracked()
+        if f.endswith(".py") and not f.startswith(("tests/", "hunt/", "docs/", "sunder/", "setup.py"))
     }
     assert modules <= {
-        str(f.relative_to(tmp_path / "installed/sunder")) for f in tmp_path.glob("installed/sunder/**/*.py")
+        str(f.relative_to(built / "installed/sunder")) for f in built.glob("installed/sunder/**/*.py")
     }
     done = subprocess.run(
         [sys.executable, "-P", "-m", "sunder", "run", "--time", "1s", "--nemesis", "none"],
-        cwd=tmp_path,
-        env={"PYTHONPATH": str(tmp_path / "installed")},
+        cwd=built,
+        env={"PYTHONPATH": str(built / "installed")},
         capture_output=True,
         text=True,
         check=False,
@@ -55,17 +102,17 @@ def test_a_copy_without_links_can_be_installed(tmp_path: Path) -> None:
     assert done.stdout.startswith("VALID"), done.stderr
     named = {
         page
-        for file in tmp_path.glob("installed/sunder/**/*")
+        for file in built.glob("installed/sunder/**/*")
         if file.suffix in (".py", ".yaml", ".txt", ".js")
         for page in re.findall(r"`sunder docs ([^`]+)`", file.read_text("utf-8"))
     }
     assert {"ssh", "your-database"} <= named
     for page in named:
-        assert (tmp_path / "installed/sunder/docs" / f"{page}.md").is_file(), f"`sunder docs {page}` fails"
+        assert (built / "installed/sunder/docs" / f"{page}.md").is_file(), f"`sunder docs {page}` fails"
     shown = subprocess.run(
         [sys.executable, "-P", "-m", "sunder", "docs", "ssh"],
-        cwd=tmp_path,
-        env={"PYTHONPATH": str(tmp_path / "installed")},
+        cwd=built,
+        env={"PYTHONPATH": str(built / "installed")},
         capture_output=True,
         text=True,
         check=True,

@@ -15,9 +15,16 @@ MISSED = Score(mutant="hint-pop-first", runs=50)
 
 
 def test_the_score_has_a_summary_sentence() -> None:
-    assert headline([FOUND, MISSED]) == "1 of 2 planted bugs found, after 3 runs each (median)."
-    assert headline([FOUND, FOUND]) == "2 of 2 planted bugs found, after 3 runs each (median)."
+    assert headline([FOUND, MISSED]).startswith("1 of 2 planted bugs found, after 3 runs each (median).")
+    assert headline([FOUND, FOUND]).startswith("2 of 2 planted bugs found, after 3 runs each (median).")
     assert headline([MISSED]) == "0 of 1 planted bugs found."
+
+
+def test_the_score_counts_the_bugs_that_only_the_stores_own_reports_show() -> None:
+    inside = Score(mutant="ack-before-fsync", runs=1, seen_by=("promises",))
+    both = Score(mutant="hint-pop-first", runs=1, seen_by=("durability", "promises"))
+    said = headline([FOUND, inside, both, MISSED])
+    assert "chosen for it. 1 of them was found only by the checker `promises`" in said
 
 
 def test_the_table_marks_missed_bugs() -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from browser import opened
 from playwright.sync_api import Page
+from unpublished import needs_hunt, traces_in
 
 pytestmark = pytest.mark.browser
 
@@ -35,3 +36,8 @@ def test_the_search_finds_pages_and_docstrings(page: Page) -> None:
     page.keyboard.press("Enter")
     page.get_by_role("link", name="sunder.System.excluded_faults").click()
     assert page.url.endswith("docs/api.html#sunder.System.excluded_faults")
+
+
+@needs_hunt
+def test_the_site_holds_no_unreported_bug() -> None:
+    assert traces_in(SITE) == []

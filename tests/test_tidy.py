@@ -65,8 +65,7 @@ def test_every_documented_option_exists() -> None:
         "--label",
         "--force",
         "--title",
-        "--prev-kv",
-    }  # options of other programs: `python -m sunder.store`, curl, Redis, etcdctl, gh and the benchmarks
+    }  # options of other programs: `python -m sunder.store`, curl, Redis, gh and the benchmarks
     known |= {
         name
         for command in commands().values()
@@ -78,7 +77,7 @@ def test_every_documented_option_exists() -> None:
         (page.name, option)
         for page in pages
         for line in page.read_text().splitlines()
-        if not line.lstrip().startswith(("pip ", "docker ", "apt-get ", "kubectl ", "etcdctl ", "./kine "))
+        if not line.lstrip().startswith(("pip ", "docker ", "apt-get ", "kubectl "))
         for option in re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", line)
     }
     assert {(page, option) for page, option in named if option not in known} == set()

@@ -71,7 +71,7 @@ def adapt(_: Sphinx, page: str, source: list[str]) -> None:
         source[0] += navigation()
     elif page == "docs/api":
         source[0] = re.sub(r"^\* `sunder\..*", docstrings, source[0], flags=re.MULTILINE)
-    elif page.startswith(("docs/decisions/", "docs/new-bugs/")) or page == "CHANGELOG":
+    elif page.startswith("docs/decisions/") or page == "CHANGELOG":
         # In the navigation and the search, these pages would hide the pages for users.
         source[0] = f"---\norphan: true\nno-search: true\n---\n{source[0]}"
 

@@ -18,18 +18,6 @@ class CloudNativePg(sunder.System):
         cluster.connect().db.execute("CREATE TABLE IF NOT EXISTS lists (k text PRIMARY KEY, v text NOT NULL)")
 
 
-class BulkLoad(sunder.Fault):
-    """A transaction waits ten seconds, and then writes 150 MB."""
-
-    def inject(self, cluster, node):
-        connection = cluster.connect(node).db.pgconn
-        connection.send_query(
-            b"SELECT pg_sleep(10); CREATE TABLE IF NOT EXISTS bulk (v text);"
-            b"INSERT INTO bulk SELECT repeat(md5(i::text), 30) FROM generate_series(1, 150000) i"
-        )
-        return "started"  # PostgreSQL continues after the client has left
-
-
 class Client(sunder.Client):
     # Replicas refuse serializable transactions.
     definite = (SerializationFailure, DeadlockDetected, FeatureNotSupported, ReadOnlySqlTransaction)

@@ -1,5 +1,5 @@
 # The newest NATS in the emulated machine, where the seed also decides when threads are interrupted. nats.yaml says how to
-# install the release. One run found an update that was refused but stored (../../new-bugs/nats.md): `append` with seed 308.
+# install the release. One run found an update that was refused but stored (../reports/nats.md): `append` with seed 308.
 # To repeat the hunt:
 #
 #   sunder campaign nats-vm.yaml --plugin nats_batches.py --plugin nats_queues.py --option release=nats-2.15.4
