@@ -1,7 +1,7 @@
 """Checks that every key can be read after the heal, and that the run tested enough.
 
-A run is valid only if enough operations of each kind succeeded during the faults and after them. Otherwise the verdict
-is unknown. An operation that consists of several requests counts as one.
+The obligation `load` is met only if enough operations of each kind succeeded during the faults and after them.
+An operation that consists of several requests counts as one.
 """
 
 from bisect import bisect_left, bisect_right
@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any
 
 from sunder.checkers.faults import struck
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, met, unmet
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import READER
@@ -86,18 +86,14 @@ class Availability:
             seen["idle_share"] = round(_idle_share(history, windows, sorted(served[f])), 4)
         # The nodes that did not serve clients again after the last fault, with the reasons.
         absent = {node: reason for look in history.observed("absent") for node, reason in look.value.items()}
-        if worked is None:
-            undecided = "no operation succeeded, so nothing was tested"
-        elif not final:
-            undecided = "no key was read after the heal"
-        elif unread != unavailable:
-            undecided = "the history ends during the final reads"
-        else:
-            undecided = _too_little(by_phase, during, after, faults=bool(windows))
-            # Leave out nodes whose process has exited, because the checker `crashes` judges them.
-            late = {node: reason for node, reason in absent.items() if reason != EXITED}
-            if late and not undecided:
-                undecided = f"{', '.join(late)} did not serve clients again after the last fault ({next(iter(late.values()))})"
+        # Leave out nodes whose process has exited, because the checker `crashes` judges them.
+        late = {node: reason for node, reason in absent.items() if reason != EXITED}
+        untested = _untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
+        little = untested or _too_little(by_phase, during, after, faults=bool(windows))
+        unknown = untested or "".join(
+            f"{', '.join(late)} did not serve clients again after the last fault ({reason})"
+            for reason in [*late.values()][:1]
+        )
         # If no operation succeeded, the cluster never worked, so failed reads prove nothing.
         anomalies = [_unavailable(tries[0].key, tries, worked) for tries in unavailable] if worked else []
         not_judged = [
@@ -110,6 +106,7 @@ class Availability:
         ]
         evidence = {
             "ok": sum(each["ok"] for each in by_phase.values()),
+            "sent": phases["safety"].total(),
             "phases": by_phase,
             "nodes": _shares(dict(sorted(nodes.items()))),
             "final_keys": len(final),
@@ -118,7 +115,24 @@ class Availability:
             "after_heal": after,
             **capped("unavailable", [str(tries[0].key) for tries in unavailable]),
         }
-        return conclude(history, self, anomalies, undecided, evidence=evidence, not_judged=not_judged)
+        succeeded = f"{evidence['ok']:,} operations succeeded"
+        if windows:
+            succeeded += f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
+        readable = f"all {len(final):,} keys were read after the heal"
+        proofs = [
+            unmet("load", little) if little else met("load", succeeded),
+            unmet(self.name, unknown) if unknown else met(self.name, readable),
+        ]
+        return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
+
+
+def _untested(*, worked: bool, read: bool, ended: bool) -> str:
+    """Says why a run proves nothing at all, or returns an empty string."""
+    if not worked:
+        return "no operation succeeded, so nothing was tested"
+    if not read:
+        return "no key was read after the heal"
+    return "" if ended else "the history ends during the final reads"
 
 
 def _silent(final: Mapping[Any, list[Operation]]) -> list[str]:
@@ -242,4 +256,6 @@ def _unavailable(key: Any, tries: list[Operation], worked: Operation) -> Anomaly
     attempts = f"all {len(tries)} attempts" if len(tries) > 1 else "the only attempt"
     sentence = f"Unavailable key: {key} could not be read after the heal; {attempts} failed{said}"
     context: list[Step] = [(op, "the first attempt") for op in tries[:-1][:1]]
-    return anomaly("unavailable-after-heal", key, sentence, steps, context=context)
+    return anomaly(
+        "unavailable-after-heal", key, sentence, steps, context=context, obligation=Availability.name
+    )

@@ -201,6 +201,14 @@ ALSO_READ: dict[str, tuple[str, ...]] = {
 of `lost_writes`."""
 
 
+def usual_guarantee(checker: str) -> Any:
+    """Returns what a checker judges if the user names it, although the database declares no such guarantee.
+
+    Returns None if the guarantee needs terms that only the user knows, such as a limit.
+    """
+    return {"lost_writes": "causal", "outages": None, "properties": None}.get(checker, True)
+
+
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:
     """Returns the guarantee that a checker judges. Options that the header does not declare have their default values."""
     return msgspec.convert(guaranteed(history, checker), kind)

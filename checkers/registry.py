@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.guarantees import malformed_guarantee
 from sunder.checkers.restores import timelines
-from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude, promised
+from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
 from sunder.history.history import History, Malformed, TooLarge
@@ -101,15 +101,11 @@ def check_all(
 ) -> list[Verdict]:
     """Returns the verdict of each named checker, in order. If `names` is None, all checkers run.
 
-    If the run injected faults, the checker `faults` always runs, because faults without an effect test nothing. If the
-    run has a limit for outages, the checker `outages` always runs too. If a checker crashes, its verdict is
-    `harness-error`. If it needs too much memory or time, its verdict is `unknown`. If `witnesses` is true, unnecessary
+    If a checker crashes, its verdict is `harness-error`.
+    If it needs too much memory or time, its verdict is `unknown`. If `witnesses` is true, unnecessary
     operations are removed from the witnesses (checkers/necessity.py). Raises Malformed if the history is damaged.
     """
     wanted = list(dict.fromkeys(CHECKERS if names is None else names))
-    if history.header.families:
-        limited = ["outages"] if promised(history, "outages") else []
-        wanted = list(dict.fromkeys([*wanted, *limited, "faults"]))
     with suppress(TooLarge, MemoryError):  # each checker reports this problem itself
         if not (history.large or history.read_by_kernels):
             # Read all operations here, so that a damaged history raises Malformed before any checker runs. If kernels

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
 from operator import attrgetter
@@ -28,8 +28,8 @@ class Valid(StrEnum):
 
 
 PRECEDENCE = (Valid.INVALID, Valid.HARNESS_ERROR, Valid.UNKNOWN, Valid.VALID)
-"""All verdicts, the most important first. A run gets the most important verdict of its checkers, so 'unknown' never hides
-a failure."""
+"""All verdicts, the most important first. Several histories get the most important of their verdicts, so 'unknown' never
+hides a failure."""
 
 
 class Edge(msgspec.Struct, frozen=True):
@@ -98,7 +98,7 @@ def unmet(obligation: str, reason: str) -> Proof:
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of one checker. `judged` is False if the header does not declare the checker's guarantee. The result
+    """The result of one checker. `judged` is False if it decides no obligation of the run. The result
     is then only a measurement and never fails a run. `reason` is one sentence. It is empty if the verdict is 'valid'.
     `anomalies` holds at most `ANOMALIES_MAX`, worst first. `evidence` holds counts and short lists that can be
     written as JSON."""
@@ -234,7 +234,7 @@ def _described(anomaly: Anomaly) -> Anomaly:
     return anomaly
 
 
-def shown(anomalies: Sequence[T], kind: Callable[[T], str]) -> list[T]:
+def shown(anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[T]:
     """Returns the first ANOMALIES_MAX anomalies, with at least one of each kind.
 
     >>> shown([*["lost"] * 30, "phantom"], str)[-2:]
@@ -242,7 +242,7 @@ def shown(anomalies: Sequence[T], kind: Callable[[T], str]) -> list[T]:
     """
     first = {kind(each): i for i, each in reversed([*enumerate(anomalies)])}
     more = [i for i in range(len(anomalies)) if i not in first.values()]
-    return [anomalies[i] for i in sorted([*first.values(), *more[: ANOMALIES_MAX - len(first)]])]
+    return [anomalies[i] for i in sorted([*first.values(), *more[: max(0, ANOMALIES_MAX - len(first))]])]
 
 
 class Findings:
@@ -303,7 +303,7 @@ def conclude(
         if rank
         else sorted(anomalies, key=lambda a: a.kind not in LOST)
     )
-    described = tuple(shown(anomalies, attrgetter("kind")))
+    described = tuple(shown(anomalies, attrgetter("kind", "obligation")))
     kinds = kinds or Counter(a.kind for a in anomalies)
     more = kinds.total() - len(described)
     found: dict[str, Any] = {**(msgspec.to_builtins(counts) if counts else {}), **(evidence or {})}
@@ -317,9 +317,7 @@ def conclude(
     proofs = tuple(proofs)
     undecided = undecided or next((each.text for each in proofs if not each.is_met), "")
     if described:
-        valid, reason = Valid.INVALID, described[0].sentence
-        if others := len(described) - 1 + more:
-            reason += f" (and {others:,} more {'anomaly' if others == 1 else 'anomalies'})"
+        valid, reason = Valid.INVALID, _reason(described, more)
     else:
         valid, reason = (Valid.UNKNOWN, readable(undecided)) if undecided else (Valid.VALID, "")
     return Verdict(
@@ -335,10 +333,20 @@ def conclude(
     )
 
 
-def compose(verdicts: list[Verdict]) -> Valid:
-    """Returns the verdict of a whole run. Only judged verdicts count. If there are none, the result is 'unknown'."""
-    judged = [v.valid for v in verdicts if v.judged]
-    return next((p for p in PRECEDENCE if p in judged), Valid.UNKNOWN)
+def with_anomalies(verdict: Verdict, kept: Sequence[Anomaly]) -> Verdict:
+    """Returns an invalid verdict with only some of its anomalies, such as those that the user has not waived."""
+    if len(kept) == len(verdict.anomalies):
+        return verdict
+    evidence = verdict.evidence | {"kinds": dict(Counter(each.kind for each in kept))}
+    return msgspec.structs.replace(
+        verdict, anomalies=tuple(kept), more=0, reason=_reason(kept, 0), evidence=evidence
+    )
+
+
+def _reason(anomalies: Sequence[Anomaly], more: int) -> str:
+    others = len(anomalies) - 1 + more
+    rest = f" (and {others:,} more {'anomaly' if others == 1 else 'anomalies'})" if others else ""
+    return anomalies[0].sentence + rest
 
 
 OPERATIONS_MAX = 8

@@ -28,6 +28,9 @@ real nodes, several reads run at the same time, so there are further readers wit
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
 
+FAILURE = "harness-error"
+"""The name of an event for an error of sunder. Its value says whether the error ended the run early."""
+
 HOLD = "hold_ns"
 """The field of `meta` that says how long a client holds a lock, or keeps a transaction open."""
 
@@ -102,3 +105,9 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     mechanisms: dict[str, str] = {}
     """Describes how the faults of each family were injected in this run."""
     config: dict[str, Any] = {}
+    obligations: tuple[str, ...] = ()
+    """The names of all that the run must prove (checkers/obligations.py). They are fixed before the run starts."""
+    waived: dict[str, str] = {}
+    """The obligations that the user has waived, with the reasons."""
+    checkers: tuple[str, ...] = ()
+    """The checkers that the user has named. If there are any, no other checker measures anything."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from sunder.checkers.models import MODELS, Model
+from sunder.checkers.obligations import Obligation
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.config.problems import PLUGGABLE, UsageProblem
 from sunder.harness.judging.histories import (
@@ -40,6 +41,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The result in one sentence."""
     checks: tuple[Verdict, ...]
     """One verdict for each checker."""
+    obligations: tuple[Obligation, ...] = ()
+    """All that the run had to prove, and whether each one is met, broken, open or waived."""
     history: History
     """The events that were judged."""
     outcome: Outcome | None = None
@@ -63,7 +66,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     def __str__(self) -> str:
         from sunder.harness.report.explanation import explain_worst
 
-        return "\n    ".join([self.sentence, *explain_worst(self.checks, self.history, self.sentence)])
+        return "\n    ".join(
+            [self.sentence, *explain_worst(self.checks, self.history, self.sentence, self.obligations)]
+        )
 
     def __repr__(self) -> str:
         return f"<Result {self.verdict}: {self.sentence}>"
@@ -114,6 +119,7 @@ def _of(outcome: Outcome) -> Result:
         verdict=outcome.verdict,
         sentence=outcome.sentence,
         checks=tuple(outcome.verdicts),
+        obligations=outcome.obligations,
         history=outcome.history,
         outcome=outcome,
     )
@@ -139,5 +145,9 @@ def check(history: Any, model: str | Model, isolation: str, initial: Any, checke
         found = [check_history(each, names) for each in read_operations(history, options)]
     worst = min(found, key=lambda result: PRECEDENCE.index(result.verdict))
     return Result(
-        verdict=worst.verdict, sentence=worst.sentence, checks=worst.checks, history=worst.read.history
+        verdict=worst.verdict,
+        sentence=worst.sentence,
+        checks=worst.checks,
+        obligations=worst.obligations,
+        history=worst.read.history,
     )

@@ -75,7 +75,12 @@ with_plugins = option(
 )
 """Loads plugins before the other options are read, because the values of these options can be names from plugins."""
 
-with_checkers = option("--checkers", "use only these checkers, separated by commas", "NAMES", callback=_split)
+with_checkers = option(
+    "--checkers", "judge the data with these checkers, separated by commas", "NAMES", callback=_split
+)
+with_waivers = option(
+    "--waive", "obligations that shall not count, such as fault:clock", "NAMES", callback=_split
+)
 with_json = option("--json as_json", "print JSON, one object per line")
 with_partial = option("--partial", "accept a history whose last line is incomplete, and ignore that line")
 with_workers = count_option("--workers", "number of worker processes  [default: one for each processor]")

@@ -127,7 +127,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = False
     checkers: Annotated[
-        tuple[str, ...] | None, Help("use only these checkers, separated by commas", by_file=True)
+        tuple[str, ...] | None, Help("judge the data with these checkers, separated by commas", by_file=True)
     ] = None
     outage_max_seconds: Annotated[
         float | None,
@@ -178,6 +178,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     helper_image: Annotated[
         str | None,
         Help("kubernetes: image of the pods that inject faults (see `sunder docs kubernetes`)", "IMAGE"),
+    ] = None
+    waive: Annotated[
+        tuple[str, ...] | None,
+        Help(
+            "obligations that shall not count, such as fault:clock (see `sunder docs verdicts`)", by_file=True
+        ),
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()

@@ -5,7 +5,6 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from copy import copy
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,14 +14,14 @@ from msgspec import UNSET
 from sunder.checkers import models
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
 from sunder.checkers.linearizability import Linearizability
+from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registry import Around
 from sunder.checkers.transactions import levels
-from sunder.checkers.verdict import Valid, Verdict, guaranteed
+from sunder.checkers.verdict import Valid, guaranteed
 from sunder.harness.config.problems import UsageProblem, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.allowance import Allowance
 from sunder.harness.judging.sources import head_of, history_file
-from sunder.harness.judging.verdicts import checkers_of
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
 from sunder.history.formats.meaning import Reading
@@ -144,7 +143,7 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
         raise UsageProblem(
             "sunder wrote this history and knows its initial values: leave out the option `initial`"
         )
-    names = checkers_of(history)
+    names: list[str] = []
     if options.model:
         if options.model not in models.MODELS:
             raise UsageProblem(
@@ -229,22 +228,17 @@ def _at_consistency(found: Reading, level: str) -> Reading:
 
 
 def _with_guarantees(history: History, guarantees: dict[str, Any]) -> History:
-    found = copy(history)
-    found.header = msgspec.structs.replace(history.header, guarantees=guarantees)
-    return found
+    return verdicts.with_header(history, msgspec.structs.replace(history.header, guarantees=guarantees))
 
 
 Show = Callable[[str], None]
 """A function that shows the progress to the user."""
 
 
-class Checked(msgspec.Struct, frozen=True, kw_only=True):
-    """A judged history, with the verdict of each checker."""
+class Checked(Decision, frozen=True, kw_only=True):
+    """A history with its verdict."""
 
     read: Reading
-    verdict: Valid
-    sentence: str
-    checks: tuple[Verdict, ...]
 
 
 def check_file(
@@ -252,6 +246,7 @@ def check_file(
     checkers: Sequence[str] = (),
     options: FormatOptions = GUESS,
     *,
+    waived: Sequence[str] = (),
     partial: bool = False,
     allowed: Allowance | None = None,
     progress: Callable[[Path], AbstractContextManager[Show]] = lambda file: nullcontext(lambda text: None),
@@ -262,6 +257,7 @@ def check_file(
     MemoryError if reading exceeds the limits in `allowed`.
     """
     verdicts.must_exist(checkers)
+    verdicts.must_be_obligations(waived)
     allowed = allowed or Allowance()
     file = history_file(path)
     with progress(file) as show, allowed.step("read"):
@@ -279,21 +275,23 @@ def check_file(
                 return allowed.step(name)
 
             try:
-                result = check_history(each, checkers, around)
+                result = check_history(each, checkers, around, waived)
             except Malformed as problem:
                 raise UsageProblem(f"{file}: {problem}") from None
         yield result
 
 
-def check_history(found: Reading, checkers: Sequence[str] = (), around: Around = nullcontext) -> Checked:
+def check_history(
+    found: Reading, checkers: Sequence[str] = (), around: Around = nullcontext, waived: Sequence[str] = ()
+) -> Checked:
     """Judges a history, by default with the checkers that suit it.
 
     If the history can be read in two ways, the verdict is invalid only if both readings are invalid. If both are, the
     result describes the reading with fewer anomalies.
     """
-    result = _check(found, checkers, around)
+    result = _check(found, checkers, around, waived)
     if result.verdict is Valid.INVALID and found.other is not None:
-        other = _check(found.other, checkers, around)
+        other = _check(found.other, checkers, around, waived)
         if other.verdict is not Valid.INVALID or _anomalies(other) < _anomalies(result):
             return other
     return result
@@ -303,10 +301,22 @@ def _anomalies(result: Checked) -> int:
     return sum(len(each.anomalies) + each.more for each in result.checks)
 
 
-def _check(found: Reading, checkers: Sequence[str], around: Around) -> Checked:
-    valid, sentence, checks = verdicts.judge(found.history, checkers or found.judged_by, around=around)
-    if valid is Valid.VALID and found.doubt:
-        valid = Valid.UNKNOWN
-        checks = [msgspec.structs.replace(each, valid=valid, reason=found.doubt) for each in checks]
-        sentence = verdicts.sentence(valid, checks)
-    return Checked(read=found, verdict=valid, sentence=sentence, checks=tuple(checks))
+def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Checked:
+    history = found.history
+    if (
+        found.format != SUNDER or found.judged_by
+    ):  # the reading says what to judge, and nothing is only measured
+        header = msgspec.structs.replace(
+            history.header, obligations=found.judged_by, checkers=found.judged_by
+        )
+        history = verdicts.with_header(history, header)
+    if found.format != SUNDER and not (checkers or found.judged_by):
+        decision = decide((), [])
+    else:
+        decision = verdicts.judge(history, checkers, waived=waived, around=around)
+    if decision.verdict is Valid.VALID and found.doubt:
+        doubted = [
+            msgspec.structs.replace(v, valid=Valid.UNKNOWN, reason=found.doubt) for v in decision.checks
+        ]
+        decision = decide((), doubted)
+    return Checked(**msgspec.structs.asdict(decision), read=found)

@@ -1,62 +1,99 @@
-"""Judges histories: chooses the checkers and combines their verdicts."""
+"""Judges a history: finds its obligations, runs the checkers that prove them, and lets `decide` give the verdict.
+
+`sunder run`, `sunder check` and all other commands get their verdicts from `judge`.
+"""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import nullcontext
+from copy import copy
 
 import msgspec
 
 from sunder.checkers import registry
-from sunder.checkers.faults import evidence, links_still_cut
-from sunder.checkers.verdict import Valid, Verdict, compose
+from sunder.checkers.guarantees import usual_guarantee
+from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, decide, obligations, proved_by
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.problems import unknown
 from sunder.history.history import History
-from sunder.history.op import BUILT_IN
+from sunder.history.op import BUILT_IN, FAILURE, NEMESIS, Header
 
-HARNESS = "harness"
-"""The verdict for a failure of the harness has this name in place of a checker's name."""
+NOT_CHOSEN = "--checkers leaves it out"
 
-LOSSES = frozenset({"lost_writes", "set_full", "cart", "durability"})
-"""Checkers that look for lost data. Verdicts that prove lost data are shown first, then all other failures of these
-checkers.
-"""
 
-RECONNECTS = ("heal-partition", "restore-links", "resume")
-"""Operations that reconnect the nodes after a fault. If one of them fails, the system cannot recover."""
+class Failure(msgspec.Struct, frozen=True):
+    """An error of sunder during a run. The last line of `text` says what happened."""
+
+    text: str
+    spoils: bool = True
+    """Whether the error may have caused anomalies, for example because it ended the run early."""
 
 
 def judge(
     history: History,
-    names: Sequence[str] | None = None,
+    chosen: Sequence[str] | None = None,
     *,
+    waived: Sequence[str] = (),
+    failure: Failure | None = None,
     around: registry.Around = nullcontext,
     witnesses: bool = True,
-) -> tuple[Valid, str, list[Verdict]]:
-    """Judges a history. Returns the verdict, a sentence about it, and the verdict of each checker. By default, the
-    checkers of the workload are used. Raises UsageProblem if one of the names is not a checker.
+) -> Decision:
+    """Judges a history by the obligations in its header. Raises UsageProblem if a name is unknown.
+
+    `chosen` are the checkers that the user names, as in `with_checkers`. `waived` are further obligations that the user
+    waives. `failure` is an error of sunder, which the history may lack.
     """
-    if names is None:
-        names = checkers_of(history)
-    must_exist(names)
-    verdicts = registry.check_all(history, names, around=around, witnesses=witnesses)
-    verdicts.sort(key=lambda v: (not (v.fails and v.loses), not (v.fails and v.checker in LOSSES)))
-    verdicts = _with_evidence(history, verdicts)
-    # In a large history, look for errors only in the operations that inject faults, to save time.
-    few = history.large or not history.mentions("harness_error")
-    operations = history.nemesis if few else history.operations
-    failed = next((o for o in operations if o.complete and o.complete.meta.get("harness_error")), None)
-    if failed is not None and failed.complete is not None:
-        verdicts = [
-            harness_error(failed.complete.error or f"{failed.f} could not be injected"),
-            *unjudged(verdicts),
-        ]
-    elif (fault := _not_healed(history)) is not None and any(_needs_recovery(v) for v in verdicts):
-        verdicts = [
-            harness_error(f"{fault}, so the system may have been unable to recover"),
-            *(unjudged([v])[0] if _needs_recovery(v) else v for v in verdicts),
-        ]
-    verdict = compose(verdicts)
-    return verdict, sentence(verdict, verdicts), verdicts
+    header = history.header
+    if not header.obligations:  # an older release or another tool has written the history
+        header = with_obligations(header, is_run=bool(history.phases))
+    header = with_waivers(with_checkers(header, chosen or ()), waived)
+    history = with_header(history, header)
+    verdicts = registry.check_all(history, _needed(history), around=around, witnesses=witnesses)
+    failures = [*filter(None, [failure]), *_failures_in(history)]
+    errors = [harness_error(each.text) for each in failures[:1]]
+    cause = "sunder failed" if any(each.spoils for each in failures) else ""
+    return decide(header.obligations, [*errors, *verdicts], header.waived, failure=cause)
+
+
+def with_header(history: History, header: Header) -> History:
+    found = copy(history)
+    found.header = header
+    return found
+
+
+def with_obligations(header: Header, *, is_run: bool = True) -> Header:
+    """Adds the obligations of a test to its header."""
+    return msgspec.structs.replace(header, obligations=obligations(header, _suited(header), is_run=is_run))
+
+
+def with_checkers(header: Header, chosen: Sequence[str]) -> Header:
+    """Makes the checkers that the user names count, even if the database does not promise what they judge.
+
+    Waives the other guarantees about data. The obligations that every run has remain, such as those of nodes and faults.
+    """
+    must_exist(chosen)
+    if not chosen:
+        return header
+    unpromised = [name for name in chosen if not header.guarantees.get(name)]
+    more = {name: usual for name in unpromised if (usual := usual_guarantee(name))}
+    named = [each for name in chosen for each in proved_by(name, header)]
+    left_out = [
+        name for name in header.obligations if checker_of(name) not in (*chosen, *registry.OF_EVERY_SYSTEM)
+    ]
+    kept = {name: why for name, why in header.waived.items() if name not in (*chosen, *named)}
+    return msgspec.structs.replace(
+        header,
+        guarantees=header.guarantees | more,
+        obligations=tuple(dict.fromkeys([*named, *header.obligations])),
+        waived=dict.fromkeys(left_out, NOT_CHOSEN) | kept,
+        checkers=tuple(chosen),
+    )
+
+
+def with_waivers(header: Header, names: Sequence[str]) -> Header:
+    """Waives obligations for the user. Raises UsageProblem if no obligation can have one of the names."""
+    must_be_obligations(names)
+    return msgspec.structs.replace(header, waived=dict.fromkeys(names, "--waive names it") | header.waived)
 
 
 def must_exist(checkers: Iterable[str]) -> None:
@@ -66,83 +103,58 @@ def must_exist(checkers: Iterable[str]) -> None:
             raise unknown("checker", name, registry.CHECKERS)
 
 
-def _with_evidence(history: History, verdicts: list[Verdict]) -> list[Verdict]:
-    """Turns a valid verdict into `unknown` if too few operations succeeded.
-
-    The checker `availability` counts these operations, even if the system does not promise to be available.
-    """
-    if compose(verdicts) is not Valid.VALID or not history.phases:
-        return verdicts
-    from sunder.checkers.availability import Availability
-
-    name = Availability.name
-    if any(v.judged and v.checker == name for v in verdicts):
-        return verdicts
-    found = Availability().check(history)
-    if found.valid is not Valid.UNKNOWN:
-        return verdicts
-    return [*(v for v in verdicts if v.checker != name), msgspec.structs.replace(found, judged=True)]
+def must_be_obligations(names: Iterable[str]) -> None:
+    """Raises UsageProblem for a name that no obligation can have. Other runs of a campaign may have the others."""
+    with_kinds = {checker for kind, (checker, _) in KINDS.items() if kind != "load"}
+    known = [*KINDS, *(name for name in registry.CHECKERS if name not in with_kinds)]
+    for name in names:
+        if name.partition(":")[0] not in known:
+            raise unknown("obligation", name, known)
 
 
-def checkers_of(history: History) -> list[str]:
-    """Returns the workload's checkers that can judge this history."""
+def _suited(header: Header) -> list[str]:
+    """Returns the checkers that suit the workload and the database. Some of them may only measure."""
     from sunder.workloads import WORKLOADS
     from sunder.workloads.pass_through import PassThrough
 
-    header = history.header
     workload = WORKLOADS.get(header.workload)
     built_in = header.system == BUILT_IN
-    of_all = registry.OF_EVERY_SYSTEM if built_in else (*registry.OF_EVERY_SYSTEM, "convergence")
-    promised = [name for name in of_all if name in header.guarantees]
-    if header.families:
-        promised.append("outages")  # measured in every run with faults
-    found = [
+    if workload is None:
+        listed = [*registry.PROMISES, *(name for name in registry.CHECKERS if name in header.guarantees)]
+    else:
+        # A user's database declares guarantees only for this workload, so all of them count.
+        promised = [name for name in header.guarantees if name in registry.PROMISES and not built_in]
+        listed = [*workload.checkers, *promised]
+    return [
         name
-        for name in (dict.fromkeys([*workload.checkers, *promised]) if workload else registry.CHECKERS)
+        for name in dict.fromkeys(listed)
         if name in header.guarantees
+        or name not in registry.PROMISES
         or isinstance(workload, PassThrough)
         or (name not in registry.WHERE_PROMISED if built_in else name in registry.OF_EVERY_SYSTEM)
     ]
-    # The simulator records a promise only if it was broken. Without such a record, the checker `promises` has nothing
-    # to judge.
-    return [*found, *(["promises"] if history.observed("promise") else [])]
 
 
-def _not_healed(history: History) -> str | None:
-    """Describes the first failure to reconnect the nodes at the end of the run. Returns None if there was none."""
-    end = history.phases.get("heal", len(history.events))
-    for o in history.nemesis:
-        in_question = o.f in RECONNECTS and (o.invoke.index or 0) > end and o.complete is not None
-        if in_question and not evidence(o).get("verified"):
-            if cut := links_still_cut(o):
-                return f"the partition is only partly healed ({', '.join(cut)} still cut)"
-            return f"{o.f} had no visible effect"
-    return None
+def _needed(history: History) -> list[str]:
+    """Returns the checkers to run: those that prove the obligations, and those that only measure."""
+    header = history.header
+    proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
+    measuring = [*header.checkers] or [*_suited(header), *["outages"] * bool(header.families)]
+    # The simulator records a promise of the store only if it was broken.
+    broken = ["promises"] if not header.checkers and history.observed("promise") else []
+    return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]
 
 
-def _needs_recovery(verdict: Verdict) -> bool:
-    return verdict.fails and verdict.checker in ("convergence", "availability", "outages")
-
-
-def unjudged(verdicts: list[Verdict]) -> list[Verdict]:
-    """Marks the verdicts as measurements, which never make a run invalid.
-
-    This is needed after an error of the harness, because this error may have caused the anomalies.
-    """
-    return [msgspec.structs.replace(verdict, judged=False) for verdict in verdicts]
-
-
-def sentence(verdict: Valid, verdicts: list[Verdict]) -> str:
-    """Returns the verdict as one sentence."""
-    judged = [v for v in verdicts if v.judged]
-    worst = next((v for v in judged if v.valid is verdict), None)
-    if verdict is Valid.VALID:
-        return f"valid: all checks passed ({', '.join(v.checker for v in judged)})"
-    if worst is None:
-        return f"{verdict}: nothing was judged"
-    also = [v.checker for v in judged if v.valid is Valid.INVALID and v is not worst]
-    more = f"; also invalid: {', '.join(also)}" if also else ""
-    return f"{verdict}: {worst.checker}: {worst.reason}{more}"
+def _failures_in(history: History) -> Iterator[Failure]:
+    """Yields the errors of sunder that the history records."""
+    for event in history.harness_events:
+        if event.process == NEMESIS and event.f == FAILURE:
+            yield Failure(event.error or "no reason was recorded", event.value is not False)
+    # In a large history, look for errors only in the operations that inject faults, to save time.
+    few = history.large or not history.mentions("harness_error")
+    for op in history.nemesis if few else history.operations:
+        if op.complete and op.complete.meta.get("harness_error"):
+            yield Failure(op.complete.error or f"{op.f} could not be injected")
 
 
 def harness_error(text: str) -> Verdict:
@@ -151,7 +163,7 @@ def harness_error(text: str) -> Verdict:
     >>> harness_error("NotReady: n1 does not answer.").reason, harness_error("Traceback\\nKeyError: 1").reason
     ('n1 does not answer.', 'the harness failed: KeyError: 1')
     """
-    last = text.strip().splitlines()[-1]
+    last = text.strip().rpartition("\n")[2]
     # Exceptions with these names mean problems with the machine or the settings, not with sunder.
     problem = re.match(r"[\w.]*(?:Problem|NotReady|NoImage|NoEngine|Unreachable|RemoteBroken): (.+)", last)
     return Verdict(

@@ -5,9 +5,11 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from sunder.checkers.explanation import witness_lines
+from sunder.checkers.obligations import Obligation
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly, Verdict
 from sunder.harness.judging.histories import Checked
+from sunder.harness.report import coverage
 from sunder.history.history import NEVER, History, Malformed
 
 FAULTS_MAX = 4
@@ -46,13 +48,16 @@ def anomalies_in(results: Iterable[Checked]) -> list[FoundAnomaly]:
     return sorted(found, key=lambda each: not each.verdict.judged)
 
 
-def explain_worst(verdicts: Sequence[Verdict], history: History, headline: str) -> list[str]:
-    """Says what was not judged, and describes the first anomaly: the operations that prove it, and the faults at that time.
+def explain_worst(
+    verdicts: Sequence[Verdict], history: History, headline: str, obligations: Sequence[Obligation] = ()
+) -> list[str]:
+    """Describes the first anomaly: the operations that prove it, and the faults at that time. Then says what is open,
+    waived, or seen and not judged.
 
     Returns a list of lines. Leaves out what the `headline` already says.
     """
-    open_questions = [f"not judged: {v.not_judged}" for v in verdicts if v.judged and v.not_judged]
-    return [*kinds_found(verdicts, headline), *open_questions, *_worst(verdicts, history, headline)]
+    unproved = [f"{word}: {text}" for word, text in coverage.unproved(obligations, verdicts, headline)]
+    return [*kinds_found(verdicts, headline), *_worst(verdicts, history, headline), *unproved]
 
 
 def kinds_found(verdicts: Sequence[Verdict], headline: str = "") -> Iterator[str]:

@@ -9,7 +9,7 @@ from sunder.checkers.faults import faults_not_injected
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import REPEATABLE
-from sunder.harness.report import client_operations, costs, sections
+from sunder.harness.report import client_operations, costs, coverage, sections
 from sunder.harness.report.charts import fault_spans, metrics
 from sunder.harness.report.markup import Content, Markup, el, join
 from sunder.harness.report.next_steps import Step
@@ -72,6 +72,7 @@ def render(
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.measured(verdicts)) else None,
         ),
+        "Obligations": sections.obligations(results.obligations),
         "Checkers": sections.checkers(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
@@ -114,7 +115,8 @@ def _verdict(
     header = run.history.header
     broken = [v for v in results.ordered if v.fails and v.anomalies]
     result = results.sentence.removeprefix(f"{results.verdict}: ")
-    checker = next((v.checker for v in results.ordered if result.startswith(f"{v.checker}: ")), "")
+    names = [*(v.checker for v in results.results), *(each.name for each in results.obligations)]
+    checker = next((name for name in names if result.startswith(f"{name}: ")), "")
     result = result.removeprefix(f"{checker}: ")
     if results.verdict is Valid.INVALID and broken:
         result = _short(broken[0].anomalies[0])
@@ -132,6 +134,7 @@ def _verdict(
         "duration": duration(run.last_ns) if len(run.history) else "—",
         "operations": f"{int(run.clients.top_level.sum()):,}",
         "faults": _faults(run),
+        "tested": coverage.in_words(run.history, results.obligations, results.results),
         "down": costs.in_words(cost) if (cost := costs.measured(results.results)) else None,
         "planted bug": header.config.get("mutant"),
     }
@@ -151,9 +154,8 @@ def _verdict(
         else None,
         *(el("p", _capital(f"{summary}."), class_="lead") for summary in summaries),
         *(
-            el("p", el("b", "Not judged: "), sentence(f"{v.not_judged}."), class_="lead")
-            for v in results.ordered
-            if v.judged and v.not_judged
+            el("p", el("b", f"{word.capitalize()}: "), sentence(f"{text}."), class_="lead")
+            for word, text in coverage.unproved(results.obligations, results.ordered, results.sentence)
         ),
         _repeat(command, header.world, lacks_options=bool(options) and "--option" not in command),
         facts(about),

@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from sunder.checkers.obligations import LOSSES, Decision, Obligation
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import LOST, PRECEDENCE, Valid, Verdict
 from sunder.harness.config.settings import BUILT_IN, Settings, UsageProblem
 from sunder.harness.judging import run_files
-from sunder.harness.judging.verdicts import LOSSES
 from sunder.harness.run import configuration, plugins
 from sunder.harness.run.test import Outcome
 from sunder.history import limits
@@ -34,6 +34,7 @@ class Results(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     fingerprints: tuple[str, ...] = ()
     results: tuple[Verdict, ...] = ()
+    obligations: tuple[Obligation, ...] = ()
     error: str = ""
 
     @property
@@ -143,21 +144,28 @@ def write_files(folder: Path, files: Mapping[str, bytes | str]) -> None:
         raise problems[0]
 
 
-def judged(header: Header, verdict: Valid, sentence: str, verdicts: Sequence[Verdict]) -> Results:
-    """Returns the results of a run. `verdict` and `sentence` summarise the verdicts of all checkers."""
+def judged(header: Header, decision: Decision) -> Results:
+    """Returns the results of a run, as its folder keeps them."""
     return Results(
-        verdict=verdict,
-        sentence=sentence,
+        verdict=decision.verdict,
+        sentence=decision.sentence,
         seed=header.seed,
-        fingerprints=fingerprints(header, verdicts),
-        results=tuple(verdicts),
-        error=traceback_of(verdicts),
+        fingerprints=fingerprints(header, decision.checks),
+        results=decision.checks,
+        obligations=decision.obligations,
+        error=traceback_of(decision.checks),
     )
 
 
 def of(outcome: Outcome) -> Results:
     """Returns the results of a finished run."""
-    return judged(outcome.history.header, outcome.verdict, outcome.sentence, outcome.verdicts)
+    decision = Decision(
+        verdict=outcome.verdict,
+        sentence=outcome.sentence,
+        checks=tuple(outcome.verdicts),
+        obligations=outcome.obligations,
+    )
+    return judged(outcome.history.header, decision)
 
 
 def title(folder: Path) -> str:

@@ -9,6 +9,7 @@ import msgspec
 import yaml
 
 from sunder.checkers.explanation import EDGE_MEANING, WitnessText, client_name
+from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
 from sunder.harness.config import yaml_text
@@ -54,7 +55,7 @@ def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]]) -> Markup:
         omitted = sum({v.checker: v.more for v, _ in shown if v.judged}.values())
         number = f"{len(judged)} of {len(judged) + omitted:,}" if omitted else f"{len(judged)}"
         lead = f"{number} anomalies, the worst first. Each consists of a few operations that cannot all be correct."
-    not_promised = "The system does not promise to avoid these anomalies, so they do not affect the verdict."
+    not_promised = "These anomalies break no obligation that counts, so they do not affect the verdict."
     return join(_folded("Witness", lead, judged), _folded("Measured anomalies", not_promised, measured))
 
 
@@ -297,6 +298,31 @@ def _fault_fact(fault: FaultSpan, name: str, value: str, why: str) -> Markup:
     return join(shown, el("span", why, class_="under") if why else None)
 
 
+TONES = {Status.BROKEN: "invalid", Status.OPEN: "unknown", Status.WAIVED: "measured", Status.MET: "valid"}
+"""The icon and the colour for each status of an obligation, the most important first."""
+
+
+def obligations(found: Sequence[Obligation]) -> Markup:
+    """Shows all that the run had to prove, with the evidence."""
+    if not found:
+        return Markup()
+    rows = (
+        {
+            "Obligation": join(el("code", each.name), el("span", each.claim, class_="under hint")),
+            "Status": el(
+                "span",
+                icon(TONES[each.status]),
+                el("span", str(each.status)),
+                class_=f"state tone-{TONES[each.status]}",
+            ),
+            "Evidence": sentence(cut(each.text, LOG_TEXT_MAX)),
+        }
+        for each in sorted(found, key=lambda each: [*TONES].index(each.status))
+    )
+    lead = "The test had to prove all of this. The run is invalid if one obligation is broken, and unknown if one is open."
+    return titled_section("Obligations", lead, table(rows, most=FAULTS_SHOWN, row_heads=True))
+
+
 def checkers(verdicts: Sequence[Verdict]) -> Markup:
     """Shows the result and the evidence of every checker."""
     lead = "Each checker tests one promise of the system. Click a checker to see its evidence."
@@ -324,7 +350,7 @@ def chip(v: Verdict) -> Markup:
 def _checker(v: Verdict) -> Markup:
     parts: list[Markup] = []
     if not v.judged:
-        said = f"The system does not promise this, so the result ({v.valid}) does not affect the verdict."
+        said = f"This checker decides no obligation, so its result ({v.valid}) does not affect the verdict."
         parts.append(el("p", said, class_="hint"))
     if v.evidence:
         parts.append(_listed(v.evidence))

@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.verdict import Valid, Verdict, compose
+from sunder.checkers.obligations import HARNESS, decide
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging.verdicts import sentence
 from sunder.harness.machine import processes
 from sunder.harness.machine.child import Child, serve_parent
 from sunder.harness.planted_bugs import apply
@@ -55,17 +55,17 @@ def add_verdict(outcome: Outcome, difference: str) -> Outcome:
     invalid.
     """
     broken = Verdict(
-        checker="harness",
+        checker=HARNESS,
         valid=Valid.HARNESS_ERROR,
         reason=f"two runs with the same seed differ: {difference}",
         evidence={"remedy": REMEDY},
     )
     verdicts = [*outcome.verdicts, broken]
-    verdict = compose(verdicts)
-    text = sentence(verdict, verdicts)
-    if verdict is not Valid.HARNESS_ERROR:
-        text += "; also, a second run with the same seed differed, which is an error of the harness"
-    return msgspec.structs.replace(outcome, verdict=verdict, sentence=text, verdicts=verdicts)
+    if outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
+        also = "; also, a second run with the same seed differed, which is an error of the harness"
+        return msgspec.structs.replace(outcome, sentence=outcome.sentence + also, verdicts=verdicts)
+    error = decide((), [broken])
+    return msgspec.structs.replace(outcome, verdict=error.verdict, sentence=error.sentence, verdicts=verdicts)
 
 
 # The second process

@@ -200,7 +200,7 @@ def _history(path: Path) -> Input:
         name=str(path),
         settings=settings_of(schedule),
         schedule=schedule,
-        results=results.judged(history.header, *judge(history)),
+        results=results.judged(history.header, judge(history)),
         journal=path.read_bytes(),
     )
 

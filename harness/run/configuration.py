@@ -16,6 +16,7 @@ from sunder.checkers.registry import CHECKERS
 from sunder.harness.config import earlier, options
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.config.settings import BUILT_IN, PLUGGABLE, Settings, UsageProblem, World, unknown
+from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run import fault_schedule
 from sunder.harness.systems.registry import SYSTEMS, fitting, options_of_system, usual_system
@@ -248,6 +249,7 @@ def check_names(s: Settings) -> None:
         names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
         for name in (names,) if isinstance(names, str) else names:
             must_exist(kind, name)
+    must_be_obligations([*(s.waive or ()), *SYSTEMS[s.system].waived])
 
 
 def validate(s: Settings, *, elsewhere: bool = False) -> None:

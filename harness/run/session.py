@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import traceback
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from time import time_ns
@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.config.settings import UsageProblem
+from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.harness.run import configuration, log_lines, reseeding
 from sunder.harness.run.client_faults import ClientFaults
 from sunder.harness.run.inspection import Inspector
@@ -31,7 +32,7 @@ from sunder.harness.worlds.simulator.draws import Draws
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.harness.worlds.world import World
 from sunder.history.journal import Journal, MemoryJournal
-from sunder.history.op import PROBE, Header, Process
+from sunder.history.op import FAILURE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.recorder import Recorder
 from sunder.nemeses.target import LAST, LEADER
 from sunder.workloads.client import Client
@@ -142,6 +143,10 @@ def opened(
         families=test.families,
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=configuration.recorded(settings, system.drawn),
+        waived=dict(promised.waived),
+    )
+    header = with_waivers(
+        with_checkers(with_obligations(header), settings.checkers or ()), settings.waive or ()
     )
     journal = MemoryJournal(header) if folder is None else Journal(folder / "history.jsonl", header)
     recorder = Recorder(journal, world.now_ns)
@@ -211,6 +216,10 @@ def record(
         errors += world.errors if isinstance(world, SimWorld) else ()
         _record_log_lines(session)
     finally:
+        if errors:
+            with suppress(OSError):  # the error may be that the history cannot be written
+                last_line = errors[0].strip().rpartition("\n")[2]
+                session.recorder.event(Op(NEMESIS, "info", FAILURE, value=is_partial, error=last_line))
         session.journal.close()
         if session.metrics is not None:
             session.metrics.close()

@@ -4,6 +4,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from sunder.checkers.obligations import Obligation
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.history.history import History
@@ -92,6 +93,7 @@ class Outcome(Recorded, frozen=True, kw_only=True):
     verdict: Valid
     sentence: str
     verdicts: list[Verdict]
+    obligations: tuple[Obligation, ...] = ()
     history: History
     schedule: Schedule
     seed: int

@@ -55,6 +55,8 @@ class System(Protocol):
     """
     nemesis_interval_seconds: ClassVar[float] = Settings().nemesis_interval_seconds
     """The default time between bursts of faults. Slow systems need a longer time to recover."""
+    waived: ClassVar[Mapping[str, str]] = {}
+    """Obligations that the user has waived for this system, with the reasons. The console and the report list them."""
     last_read_seconds: ClassVar[float] = 10.0
     """The maximum time from the recovery until all keys are readable."""
 

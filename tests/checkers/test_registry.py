@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 import sunder
+from sunder.checkers.obligations import decide
 from sunder.checkers.registry import CHECKERS, check_all
-from sunder.checkers.verdict import Checker, Valid, Verdict, compose, conclude
+from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History, Malformed
 from sunder.history.op import Header, Op
@@ -48,7 +49,7 @@ def test_a_crashed_checker_is_a_harness_error_and_the_others_still_run(
     assert crashed.evidence["at"].startswith("test_registry:")
     assert crashed.evidence["at"].endswith(" in check")
     assert lost.valid is Valid.INVALID
-    assert compose([crashed, lost]) is Valid.INVALID
+    assert decide((), [crashed, lost]).verdict is Valid.INVALID
 
 
 def test_ctrl_c_in_compiled_code_is_no_crash(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,14 +66,14 @@ def test_ctrl_c_in_compiled_code_is_no_crash(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_run_whose_faults_had_no_effect_is_always_unknown() -> None:
     header = Header(guarantees={"availability": True}, families=("kill",))
-    kept, inert = check_all(parse(LOST, header), ["availability"])
+    kept, inert = judge(parse(LOST, header), ["availability"]).checks
     assert (kept.checker, kept.valid) == ("availability", Valid.VALID)
     assert (inert.checker, inert.valid, inert.judged) == ("faults", Valid.UNKNOWN, True)
     assert (
         inert.reason
         == "not tested: kill (no such fault was injected: make the run longer, or the interval between faults shorter)"
     )
-    assert compose([kept, inert]) is Valid.UNKNOWN
+    assert decide((), [kept, inert]).verdict is Valid.UNKNOWN
 
 
 def test_a_link_that_a_schedule_cuts_twice_counts_once() -> None:
@@ -103,12 +104,12 @@ def test_an_operation_that_broke_the_harness_is_never_valid() -> None:
         """,
         Header(workload="register", guarantees={"availability": True}),
     )
-    assert judge(history)[0] is Valid.HARNESS_ERROR
+    assert judge(history).verdict is Valid.HARNESS_ERROR
 
 
 def test_families_without_effect_for_the_same_reason_share_a_sentence() -> None:
     header = Header(families=("kill", "pause", "clock"))
-    [inert] = check_all(parse(LOST, header), [])
+    [inert] = check_all(parse(LOST, header), ["faults"])
     assert inert.reason.startswith("not tested: kill, pause, clock (no such fault was injected")
     assert inert.reason.count("injected") == 1
 
@@ -165,17 +166,17 @@ def test_no_checker_calls_a_history_valid_in_which_no_operation_succeeded(name: 
 def test_a_measurement_does_not_affect_the_verdict() -> None:
     [measured] = check_all(parse(LOST), ["lost_writes"])
     assert (measured.valid, measured.judged) == (Valid.INVALID, False)
-    assert compose([measured]) is Valid.UNKNOWN
+    assert decide((), [measured]).verdict is Valid.UNKNOWN
 
 
 def test_invalid_beats_a_harness_error_which_beats_unknown_which_beats_valid() -> None:
     empty = History(Header(), [])
     given = [conclude(empty, "a", judged=True), conclude(empty, "b", undecided="no", judged=True)]
-    assert compose(given) is Valid.UNKNOWN
+    assert decide((), given).verdict is Valid.UNKNOWN
     given.append(Verdict(checker="c", valid=Valid.HARNESS_ERROR))
-    assert compose(given) is Valid.HARNESS_ERROR
+    assert decide((), given).verdict is Valid.HARNESS_ERROR
     given.append(Verdict(checker="d", valid=Valid.INVALID))
-    assert compose(given) is Valid.INVALID
+    assert decide((), given).verdict is Valid.INVALID
 
 
 @pytest.mark.parametrize(
@@ -200,7 +201,7 @@ def test_every_fault_of_a_written_schedule_needs_an_effect(config: dict[str, Any
         """,
         Header(families=("kill",), config=config),
     )
-    [found] = check_all(history, [])
+    [found] = check_all(history, ["faults"])
     assert found.reason == reason
     assert found.evidence["did_not_bite"] == [
         {"event": 2, "fault": "kill", "at_seconds": 0.002, "why": "nothing changed"}

@@ -12,8 +12,9 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.obligations import decide
 from sunder.checkers.registry import Around
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, compose
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
@@ -162,5 +163,5 @@ def judge(
     )
     measured = Verdict(checker="availability", valid=Valid.INVALID, judged=False, reason="only measured")
     verdicts = [v for v in (lost, measured) if names is None or v.checker in names]
-    verdict = compose(verdicts)
+    verdict = decide((), verdicts).verdict
     return verdict, f"{verdict}: said the fake", verdicts

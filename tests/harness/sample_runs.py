@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict, compose
+from sunder.checkers.obligations import decide
+from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.report.results import Results
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op, Process
@@ -341,7 +342,7 @@ def verdicts(*anomalies: Anomaly) -> list[Verdict]:
 
 
 def results(*found: Verdict, verdict: str = "", sentence: str = "") -> Results:
-    worst = Valid(verdict) if verdict else compose(list(found))
+    worst = Valid(verdict) if verdict else decide((), found).verdict
     said = next((v for v in found if v.judged and v.valid is worst and v.reason), None)
     reason = f"{said.checker}: {said.reason}" if said else "all checks passed"
     return Results(verdict=worst, sentence=sentence or f"{worst}: {reason}", seed=7, results=found)

@@ -251,7 +251,7 @@ def test_replicas_that_clients_never_ask_must_agree_if_the_database_promises_it(
     world.run(read_final_state(run, ""))
     history = recorded(run)
     assert {o.node for o in history.client} == {"n1"}
-    verdict = next(v for v in judge(history)[2] if v.checker == "convergence")
+    verdict = next(v for v in judge(history).checks if v.checker == "convergence")
     assert (verdict.valid, verdict.judged) == (valid, promised)
     assert reason in verdict.reason
     assert ("n3, which did not answer all reads" in verdict.not_judged) is (n3 is READ_ONLY)

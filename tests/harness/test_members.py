@@ -184,8 +184,8 @@ def test_a_run_can_be_judged_after_a_change_failed() -> None:
         header = Header(
             nodes=tuple(nodes), families=("membership",), guarantees={"convergence": {"one_ring": True}}
         )
-        verdict, sentence, _ = judge(History(header, events))
-        assert verdict is not Valid.HARNESS_ERROR, sentence
+        decision = judge(History(header, events))
+        assert decision.verdict is not Valid.HARNESS_ERROR, decision.sentence
 
     asyncio.run(main())
 

@@ -99,13 +99,13 @@ def test_a_part_keeps_indexes_and_observations() -> None:
 
 
 def test_generated_journals_are_correct_unless_a_fault_is_requested() -> None:
+    from sunder.checkers.obligations import decide
     from sunder.checkers.registry import check_all
-    from sunder.checkers.verdict import compose
 
     right = check_all(files.read_journal(journal(1_000, keys=10)))
-    assert compose(right) == "valid", right
+    assert decide((), right).verdict == "valid", right
     registers = check_all(files.read_journal(journal(1_000, keys=10, registers=True, crashed=5)))
-    assert compose(registers) == "valid", registers
+    assert decide((), registers).verdict == "valid", registers
     lossy = files.read_journal(journal(1_000, keys=10, lost=2))
     assert len(check_all(lossy, ["lost_writes"])[0].evidence["lost"]) == 2
     stale = files.read_journal(journal(1_000, keys=10, registers=True, stale=1))

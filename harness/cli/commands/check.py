@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from sunder.checkers.obligations import Obligation
 from sunder.checkers.verdict import OverBudget, Valid, Verdict
 from sunder.harness.cli.options import (
     FILE,
@@ -16,6 +17,7 @@ from sunder.harness.cli.options import (
     with_limits,
     with_partial,
     with_plugins,
+    with_waivers,
 )
 from sunder.harness.config.problems import UsageProblem
 from sunder.harness.judging import run_files
@@ -34,6 +36,7 @@ PROGRESS_BYTES = 20_000_000
 @click.argument("paths", type=FILE, nargs=-1, required=True, metavar="PATH...")
 @with_plugins
 @with_checkers
+@with_waivers
 @with_partial
 @with_format
 @with_limits
@@ -41,6 +44,7 @@ PROGRESS_BYTES = 20_000_000
 def check(
     paths: tuple[Path, ...],
     checkers: tuple[str, ...] | None,
+    waive: tuple[str, ...] | None,
     partial: bool,
     options: FormatOptions,
     allowed: Allowance,
@@ -68,7 +72,13 @@ def check(
         try:
             with allowed.history():
                 for result in check_file(
-                    path, checkers or (), options, partial=partial, allowed=allowed, progress=progress_on
+                    path,
+                    checkers or (),
+                    options,
+                    waived=waive or (),
+                    partial=partial,
+                    allowed=allowed,
+                    progress=progress_on,
                 ):
                     note_remarks(path, result)
                     judged = _described(path, result, options, allowed)
@@ -118,6 +128,7 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Valid | None
     sentence: str = ""
     results: dict[str, Verdict] = {}
+    obligations: tuple[Obligation, ...] = ()
     error: str | None = None
     seconds: dict[str, float] = {}
     """How many seconds it took to read the file, and to run each checker."""
@@ -140,6 +151,7 @@ def _described(path: Path, result: Checked, options: FormatOptions, allowed: All
         verdict=result.verdict,
         sentence=result.sentence if result.checks else f"{result.verdict}: {read.sentence}",
         results={v.checker: v for v in result.checks},
+        obligations=result.obligations,
         seconds=allowed.spent,
     )
 
@@ -164,7 +176,9 @@ def _show(judged: Judged, result: Checked | None, *, as_json: bool) -> None:
             if summary := verdict.evidence.get("summary"):
                 screen.prose(f"    {'':20} {summary}")
         if result is not None:
-            for text in explain_worst(result.checks, result.read.history, judged.sentence):
+            for text in explain_worst(
+                result.checks, result.read.history, judged.sentence, result.obligations
+            ):
                 screen.prose(f"    {text}")
 
 

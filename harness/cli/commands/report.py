@@ -85,7 +85,7 @@ def _of_run(folder: Path, output: Path | None) -> Path:
     saved = results.read_run(folder)
     history = read_journal(saved.folder / run_files.HISTORY)
     if saved.results is None or not saved.results.results:
-        found = results.judged(history.header, *judge(history, saved.settings.checkers))
+        found = results.judged(history.header, judge(history, saved.settings.checkers))
         saved = replace(saved, results=found)
     logs = results.read_logs(saved.folder)
     return write_report(saved, history, logs, command=results.repeating(saved), output=output)
@@ -110,7 +110,7 @@ def _of_history(
         with allowed.history(), allowed.step("report"):
             page = render(
                 history,
-                results.judged(history.header, result.verdict, result.sentence, result.checks),
+                results.judged(history.header, result),
                 {},
                 title=" ".join(filter(None, (file.name, part))),
                 command="",

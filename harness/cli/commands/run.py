@@ -18,6 +18,7 @@ from typing import Any
 import click
 import msgspec
 
+from sunder.checkers.obligations import Obligation
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.options import option, with_json, with_plugins
@@ -27,7 +28,7 @@ from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, processes, screen
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import costs, next_steps, results
+from sunder.harness.report import costs, coverage, next_steps, results
 from sunder.harness.report.explanation import explain_worst
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.wording import count
@@ -39,7 +40,7 @@ from sunder.history.history import History
 from sunder.history.op import Header
 
 GROUPS = {
-    "What to test": "system options client plugins workload checkers combination mutant",
+    "What to test": "system options client plugins workload checkers waive combination mutant",
     "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose containers leave_running",
@@ -136,6 +137,7 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
     seed: int | None
     fingerprints: tuple[str, ...] = ()
     results: dict[str, Verdict] = {}
+    obligations: tuple[Obligation, ...] = ()
     report: str
     command: str
     again: str | msgspec.UnsetType = msgspec.UNSET
@@ -304,7 +306,7 @@ def interrupted(recording: Recording, *, as_json: bool) -> int:
     from sunder.history import journal
     from sunder.nemeses import schedule as schedules
 
-    folder, settings = recording.folder, recording.settings
+    folder = recording.folder
     if not (folder / run_files.HISTORY).is_file():
         screen.note(
             f"interrupted, so this run has no history and no verdict: repeat it with `{recording.command}`"
@@ -313,16 +315,15 @@ def interrupted(recording: Recording, *, as_json: bool) -> int:
     screen.note("interrupted: judging the history so far")
     try:
         history = journal.read_journal(folder / run_files.HISTORY)
-        verdict, sentence, verdicts = judge(history, settings.checkers)
+        decision = judge(history)
     except Exception:
         screen.note(f"the history so far could not be judged; it is in {folder}")
         return exits.INTERRUPTED
-    bad = verdict is Valid.INVALID
-    found = results.judged(
-        history.header,
-        Valid.INVALID if bad else Valid.UNKNOWN,
-        f"Interrupted after {len(history)} events; {sentence if bad else 'no anomaly so far'}",
-        verdicts,
+    bad = decision.verdict is Valid.INVALID
+    found = msgspec.structs.replace(
+        results.judged(history.header, decision),
+        verdict=Valid.INVALID if bad else Valid.UNKNOWN,
+        sentence=f"Interrupted after {len(history)} events; {decision.sentence if bad else 'no anomaly so far'}",
     )
     recording.environment["interrupted"] = True
     recording.conclude(
@@ -370,6 +371,7 @@ def print_result(
             seed=settings.seed,
             fingerprints=found.fingerprints,
             results={v.checker: v for v in found.results},
+            obligations=found.obligations,
             report=str(folder / run_files.REPORT),
             command=recording.command,
             again=again or msgspec.UNSET,
@@ -382,6 +384,8 @@ def print_result(
     if found.verdict is Valid.UNKNOWN:
         for error in common_errors(history):
             screen.prose(f"    error: {error}")
+    if tested := coverage.in_words(history, found.obligations, found.results):
+        screen.prose(f"tested   {tested}")
     if cost := costs.measured(found.results):
         screen.out(f"down     {costs.in_words(cost)}")
     for verdict in found.results:
@@ -415,7 +419,7 @@ def print_result(
 def print_verdict(found: results.Results, history: History) -> None:
     """Prints the verdict, and explains the worst anomaly."""
     screen.prose(screen.headline(found.verdict, found.sentence))
-    for text in explain_worst(found.results, history, found.sentence):
+    for text in explain_worst(found.results, history, found.sentence, found.obligations):
         screen.prose(f"    {text}")
 
 

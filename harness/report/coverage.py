@@ -1,0 +1,68 @@
+"""Says how much a run has tested, and what its verdict leaves out. The console and the report use the same words."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from sunder.checkers.faults import faults_not_injected
+from sunder.checkers.obligations import Obligation, Status
+from sunder.checkers.verdict import Verdict
+from sunder.harness.config.problems import duration_seconds
+from sunder.history.history import History, Malformed
+
+
+def unproved(
+    obligations: Sequence[Obligation], verdicts: Sequence[Verdict], headline: str
+) -> Iterator[tuple[str, str]]:
+    """Yields what is open, waived, or seen and not judged, as (word, text). Does not repeat what the headline says."""
+    alike: dict[tuple[Status, str], list[str]] = {}
+    for each in obligations:
+        if each.status in (Status.OPEN, Status.WAIVED):
+            alike.setdefault((each.status, each.text), []).append(each.name)
+    for (status, text), names in sorted(alike.items(), key=lambda item: item[0][0]):
+        if text not in headline:
+            yield status, f"{', '.join(names)}: {text}"
+        elif others := [name for name in names if f" {name}: " not in headline]:
+            yield status, f"{', '.join(others)}: for the same reason"
+    said = " ".join(text for _, text in alike)
+    for verdict in verdicts:
+        if verdict.anomalies and not verdict.judged and verdict.anomalies[0].sentence not in said:
+            yield "seen, not judged", f"{verdict.checker}: {verdict.reason}"
+        if verdict.not_judged:
+            yield "not judged", verdict.not_judged
+
+
+def in_words(history: History, obligations: Sequence[Obligation], verdicts: Sequence[Verdict]) -> str:
+    """Says how many obligations are met, and how much of the planned faults and load the run had.
+
+    Returns "" for a history that sunder did not record.
+    """
+    if not (obligations and history.phases):
+        return ""
+    counts = Counter(each.status for each in obligations)
+    met = f"{counts[Status.MET]} of {len(obligations)} obligations met"
+    try:
+        return "; ".join(filter(None, (met, _faults(history), _load(history, verdicts))))
+    except Malformed:
+        return met
+
+
+def _faults(history: History) -> str:
+    asked = [op for op in history.nemesis if op.parent is None and not op.invoke.meta.get("heal")]
+    planned = len(asked) + len(faults_not_injected(history))
+    return f"{sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected" if planned else ""
+
+
+def _load(history: History, verdicts: Sequence[Verdict]) -> str:
+    sent = next((v.evidence.get("sent") for v in verdicts if v.checker == "availability"), None)
+    rate = history.header.config.get("rate")
+    try:
+        seconds = duration_seconds(history.header.config.get("time"))
+    except ValueError:
+        return ""
+    if not (isinstance(sent, int) and isinstance(rate, int | float) and seconds and "heal" in history.phases):
+        return ""
+    return f"{_number(sent / seconds)} of {_number(rate)} operations a second sent"
+
+
+def _number(rate: float) -> str:
+    return f"{rate:,.0f}" if rate >= 10 else f"{rate:.2g}"

@@ -1,0 +1,137 @@
+"""A run is valid only if every obligation of its test is proved. Only the user can waive one."""
+
+import json
+from pathlib import Path
+
+import msgspec
+import pytest
+from commands import command
+
+import sunder
+from sunder.checkers.obligations import Status, decide
+from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
+from sunder.harness.systems.registry import SYSTEMS
+from sunder.history.history import History
+from sunder.history.op import Header
+from sunder.history.text import parse
+
+EMPTY = History(Header(), [])
+NODES = ["node:n1", "node:n2"]
+
+
+def crash(node: str) -> Anomaly:
+    return Anomaly(kind="crash", sentence=f"{node} crashed", obligation=f"node:{node}")
+
+
+def statuses(result: sunder.Result) -> dict[str, str]:
+    return {each.name: each.status for each in result.obligations}
+
+
+def test_an_obligation_without_a_checker_is_open() -> None:
+    decision = decide(["orders", "cart"], [conclude(EMPTY, "cart")])
+    assert decision.sentence == "unknown: orders: the checker orders is not loaded: add --plugin FILE"
+
+
+def test_an_obligation_that_its_checker_forgets_is_open() -> None:
+    decision = decide(NODES, [conclude(EMPTY, "crashes", proofs=[met("node:n1", "it ran")])])
+    assert decision.sentence == "unknown: node:n2: the checker crashes found no evidence for it"
+
+
+def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
+    proofs = [met("node:n1", "it ran"), met("node:n2", "it ran")]
+    many = conclude(EMPTY, "crashes", [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
+    assert decide(NODES, [many], {"node:n1": "known"}).sentence == "invalid: crashes: n2 crashed"
+    doubtful = conclude(
+        EMPTY, "crashes", [], "nobody looked", proofs=[unmet("node:n1", "it hung"), proofs[1]]
+    )
+    assert decide(NODES, [doubtful], {"node:n1": "known"}).sentence == "unknown: node:n2: nobody looked"
+
+
+def test_a_waived_obligation_says_what_it_would_have_been() -> None:
+    found = conclude(EMPTY, "crashes", [crash("n1")], proofs=[met("node:n2", "it ran")])
+    decision = decide(NODES, [found], {"node:n1": "known"})
+    assert decision.sentence == "valid: all checks passed (crashes), but the user has waived node:n1"
+    assert decision.obligations[0].text == "known; it would be broken: n1 crashed"
+    assert not decision.checks[0].fails
+
+
+def test_a_run_in_which_everything_is_waived_proves_nothing() -> None:
+    decision = decide(NODES, [conclude(EMPTY, "crashes")], {"node": "known"})
+    assert decision.sentence == "unknown: nothing was judged"
+
+
+def test_a_crash_leads_the_headline() -> None:
+    lost = conclude(EMPTY, "lost_writes", [Anomaly(kind="lost", sentence="Lost write")])
+    decision = decide(["lost_writes", "node:n1"], [lost, conclude(EMPTY, "crashes", [crash("n1")])])
+    assert decision.sentence == "invalid: crashes: n1 crashed; also invalid: lost_writes"
+
+
+@pytest.mark.parametrize(
+    ("checker", "verdict"), [("convergence", Valid.UNKNOWN), ("lost_writes", Valid.INVALID)]
+)
+def test_a_fault_that_was_not_healed_excuses_only_what_needs_the_heal(checker: str, verdict: Valid) -> None:
+    stuck = conclude(EMPTY, "faults", proofs=[unmet("heal:partition", "n1>n2 is still cut")])
+    broken = Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind="x", sentence="Wrong"),))
+    assert decide([checker, "heal:partition"], [broken, stuck]).verdict is verdict
+
+
+LOST = """
+    0 invoke put 1 key=x context=[]
+    0 ok     put 1 key=x returned=[1]
+    reader invoke get key=x final=true
+    reader ok     get [] key=x
+"""
+
+
+def test_a_checker_that_the_user_names_is_judged_without_a_promise() -> None:
+    history = parse(LOST, Header(workload="register", guarantees={"siblings": True}))
+    assert "seen, not judged: lost_writes: Lost write" in str(sunder.check(history))
+    named = sunder.check(history, checkers=["lost_writes"])
+    assert statuses(named) == {"lost_writes": Status.BROKEN, "siblings": Status.WAIVED}
+    assert "waived: siblings: --checkers leaves it out" in str(named)
+
+
+def test_the_obligations_are_in_the_history_before_its_first_event() -> None:
+    result = sunder.run(seed=1, time="10s", nodes=3, nemesis="kill")
+    assert {"cart", "log:n3", "load", "fault:kill", "heal:kill"} <= {*result.history.header.obligations}
+    assert set(statuses(result).values()) == {Status.MET}
+    one_more = msgspec.structs.replace(result.history.header, obligations=("cart", "orders"))
+    assert sunder.check(History(one_more, result.history.events)).verdict is Valid.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("options", "verdict"),
+    [
+        ("", "unknown"),
+        ("--waive fault:kill,heal", "valid"),
+        ("--waive fault,heal --checkers causal", "unknown"),
+    ],
+)
+def test_check_gives_a_saved_run_the_verdict_of_the_run(tmp_path: Path, options: str, verdict: str) -> None:
+    too_short = f"run --seed 1 --time 1s --nemesis kill --json --runs {tmp_path} {options}"
+    ran = json.loads(command(too_short.split())[1])
+    checked = json.loads(command(["check", "--json", ran["path"]])[1])
+    assert ran["verdict"] == verdict
+    assert (checked["sentence"], checked["obligations"]) == (ran["sentence"], ran["obligations"])
+
+
+def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: Path) -> None:
+    options = "--seed 1 --time 1s --nemesis kill,pause --waive fault:kill --rate 50000 --concurrency 1"
+    _, printed, _ = command(["run", "--runs", str(tmp_path), *options.split()])
+    report = (tmp_path / "latest" / "report.html").read_text()
+    for text in (printed, report):
+        assert "fault:kill: --waive names it; it would be open" in text
+        assert "of 50,000 operations a second sent" in text
+    assert printed.startswith("UNKNOWN  fault:pause: ")
+    assert 'id="obligations"' in report
+
+
+def test_a_waiver_with_an_unknown_name_is_refused() -> None:
+    with pytest.raises(sunder.UsageProblem, match="did you mean 'fault'"):
+        sunder.run(waive="faults")
+
+
+def test_no_shipped_database_waives_anything() -> None:
+    sources = (Path(sunder.__file__).parent / "harness/systems").rglob("*.py")
+    assert [path.name for path in sources if "    waived =" in path.read_text()] == []
+    assert not SYSTEMS["dynamo"].waived
