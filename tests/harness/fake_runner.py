@@ -6,14 +6,12 @@ import os
 import signal
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from sunder.checkers.obligations import decide
-from sunder.checkers.registry import Around
+from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.history.history import History
@@ -43,6 +41,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Valid
     sentence: str
     verdicts: list[Verdict]
+    obligations: tuple[()] = ()
     history: History
     journal: bytes
     schedule: Schedule
@@ -82,7 +81,8 @@ def run(
         os.kill(os.getpid(), signal.SIGINT)
         time.sleep(10)
     history = read_journal(content)
-    verdict, sentence, verdicts = judge(history)
+    decision = judge(history)
+    verdict, sentence, verdicts = decision.verdict, decision.sentence, list(decision.checks)
     if kind == NOT_READY:  # the sentence contains a long answer of the database
         answer = f"LOADING at port {settings.seed} {'and ' * 60}"
         problem = Verdict(
@@ -138,9 +138,7 @@ def journal(settings: Settings) -> bytes:
     return sink.bytes()
 
 
-def judge(
-    history: History, names: list[str] | None = None, *, around: Around = nullcontext
-) -> tuple[Valid, str, list[Verdict]]:
+def judge(history: History, names: list[str] | None = None, **_: Any) -> Decision:
     kind = history.header.seed % 100
     valid = {INVALID: Valid.INVALID, UNKNOWN: Valid.UNKNOWN}.get(kind, Valid.VALID)
     lost = Verdict(
@@ -162,6 +160,8 @@ def judge(
         ),
     )
     measured = Verdict(checker="availability", valid=Valid.INVALID, judged=False, reason="only measured")
-    verdicts = [v for v in (lost, measured) if names is None or v.checker in names]
+    verdicts = [v for v in (lost, measured) if not names or v.checker in names]
     verdict = decide((), verdicts).verdict
-    return verdict, f"{verdict}: said the fake", verdicts
+    return Decision(
+        verdict=verdict, sentence=f"{verdict}: said the fake", checks=tuple(verdicts), obligations=()
+    )

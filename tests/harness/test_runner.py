@@ -16,7 +16,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
 from sunder.harness.report.page import render
-from sunder.harness.run import load, nemesis, outcomes, runner
+from sunder.harness.run import load, nemesis, runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.run.nemesis import RECENT_NS, FaultNemesis
 from sunder.harness.run.plans import faults_of
@@ -319,7 +319,7 @@ def test_an_error_of_the_machines_is_one_line_and_no_anomaly(
 def test_anomalies_are_only_measured_after_an_error_of_the_machines(monkeypatch: pytest.MonkeyPatch) -> None:
     found = Verdict(checker="availability", valid=Valid.INVALID)
     monkeypatch.setattr(SimWorld, "start", breaks)
-    monkeypatch.setattr(outcomes, "judge", lambda *_, **__: (Valid.INVALID, "", [found]))
+    monkeypatch.setattr("sunder.checkers.registry.check_all", lambda *_, **__: [found])
     result = run(nemesis="kill")
     assert result.verdict is Valid.HARNESS_ERROR
     assert [v.judged for v in result.checks if v.checker == "availability"] == [False]
@@ -336,7 +336,7 @@ def test_anomalies_after_a_failed_fault_injection_are_only_measured() -> None:
         reader  invoke get key=k0 final=true
         reader  fail   get key=k0 final=true
     """
-    header = Header(workload="register", families=("power",), guarantees={"availability": True})
+    header = Header(workload="register", guarantees={"availability": True})
     for asked, expected in (
         (text, Valid.HARNESS_ERROR),
         (text.replace("harness_error=true", ""), Valid.INVALID),
