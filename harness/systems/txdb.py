@@ -83,6 +83,7 @@ class Txdb(System):
     }
 
     def __init__(self, settings: Settings) -> None:
+        self._workload = WORKLOADS[settings.workload]
         self._settings = settings
         self._options = own_options(settings, TxdbOptions)
         self._nodes: dict[str, Node] = {}
@@ -119,12 +120,13 @@ class Txdb(System):
     def guarantees(self) -> dict[str, Any]:
         promised = self._options.promised_isolation
         level = self._options.isolation if promised == "same" else promised
-        return {
+        promises = {
             "availability": True,
             "logs": True,
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
+        return {name: terms for name, terms in promises.items() if name in self._workload.checkers}
 
     def connection(self, transport: Transport, node: str) -> TxdbConnection:
         return TxdbConnection(transport, node)

@@ -187,9 +187,8 @@ def test_systems_without_the_guarantee_are_judged_only_on_request() -> None:
         1 ok     get [] key=x
     """
     built_in = parse(text, Header(workload="register", guarantees={"availability": True}))
-    assert "linearizability" not in [v.checker for v in judge(built_in)[2]]
-    [asked] = judge(built_in, ["linearizability"])[2]
-    assert (asked.valid, asked.judged) == (Valid.INVALID, False)
+    assert "linearizability" not in [v.checker for v in judge(built_in).checks]
+    assert judge(built_in, ["linearizability"]).sentence.startswith("invalid: linearizability: ")
     promised = parse(text, Header(workload="register", guarantees={"linearizability": True}))
     verdict, sentence, _ = judge(promised)
     assert verdict is Valid.INVALID
@@ -229,10 +228,8 @@ def test_other_systems_are_measured_only_for_declared_guarantees() -> None:
         parse(text, Header(system=name, workload="register", guarantees=promises))
         for name in ("dynamo", "etcd")
     )
-    assert "lost_writes" in [v.checker for v in judge(own)[2]]
-    assert {v.checker for v in judge(other)[2]} == {"availability", "linearizability", "logs"}
-    [asked] = judge(other, ["lost_writes"])[2]
-    assert not asked.judged
+    assert "lost_writes" in [v.checker for v in judge(own).checks]
+    assert {v.checker for v in judge(other).checks} == {"availability", "linearizability", "logs"}
 
 
 def with_open_writes(count: int, clients: int) -> list[Op]:

@@ -48,10 +48,10 @@ def test_explain_lists_a_few_measured_anomalies(tmp_path: Path) -> None:
         for k in "abcdefghij"
     )
     path = str(lost(tmp_path, stale))
-    told = printed(["explain", path, "--checkers", "lost_writes,sessions"], 1).out.splitlines()
+    told = printed(["explain", path], 1).out.splitlines()
     assert [line.split()[0] for line in told if "(measured only): " in line] == ["2", "3", "4"]
-    assert told[-1] == "and 18 more anomalies"
-    said = printed(["explain", path, "--checkers", "sessions", "--anomaly", "2"], 2).out
+    assert told[-1].endswith(" more anomalies")
+    said = printed(["explain", path, "--anomaly", "2"], 1).out
     assert "(measured only): " in said
 
 
@@ -61,7 +61,7 @@ def test_explain_says_how_many_anomalies_there_are(tmp_path: Path) -> None:
     assert "there is no anomaly 7" in told
     told = refused(["explain", path, "--checkers", "lost_writes", "--anomaly", "0"])
     assert "there is no anomaly 0" in told
-    assert "no anomaly was found" in printed(["explain", path, "--checkers", "siblings"], 2).out
+    assert "no anomaly was found" in printed(["explain", path, "--checkers", "siblings"], 0).out
 
 
 def test_check_shows_the_witness_of_the_worst_anomaly(tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
 
     asyncio.run(operate())
     history = History(Header(workload=name, guarantees=chosen(settings).guarantees()), events)
-    assert judge(history, ["linearizability"]).verdict is verdict
+    assert next(v.valid for v in judge(history).checks if v.checker == "linearizability") is verdict
 
 
 REGISTERS = """
