@@ -221,12 +221,10 @@ def _beside_sources(uses: Uses) -> Edges:
     For example, a transaction read x from A and y from B, and B also wrote x. If B had come after A, the
     transaction would have read B's x. So B came before A.
     """
-    rows = np.argsort(uses.reader, kind="stable")
-    at = np.searchsorted(uses.reader[rows], np.arange(len(uses.invoked) + 1))
-    count = np.diff(at)[uses.reader[rows]]
-    one = np.repeat(rows, count)
-    offset = np.arange(len(one)) - np.repeat(np.cumsum(count) - count, count)
-    other = uses.source[rows[at[uses.reader[one]] + offset]]
+    one, beside = _pairs(uses.reader, len(uses.invoked))
+    other = uses.source[beside]
+    if (uses.place != UNSET).any():
+        one, other = np.tile(one, 2), np.concatenate([other, _newest_appender(uses, one, beside)])
     wrote = among(
         other.astype(np.int64) * uses.keys + uses.read_key[one],
         uses.writer.astype(np.int64) * uses.keys + uses.written_key,
@@ -234,6 +232,42 @@ def _beside_sources(uses: Uses) -> Edges:
     wrong = wrote & (other != UNSET) & (other != uses.source[one])
     by, other, reader = uses.source[one][wrong], other[wrong], uses.reader[one][wrong]
     return edges_between(other, np.where(by == UNSET, other, by), other, reader)
+
+
+def _newest_appender(uses: Uses, one: Any, beside: Any) -> Any:
+    """`one[i]` and `beside[i]` are reads of the same transaction. Looks at the writers of all elements that `beside[i]`
+    showed, and returns the one that appended last to the key of `one[i]`, or UNSET.
+
+    If the read `one[i]` shows the append of this transaction, it also shows the appends of the others.
+    """
+    listed, last = uses.listed()
+    # One row for each append that a read showed, and each write of the same transaction.
+    position = np.full(len(uses.writer), UNSET)
+    position[listed] = np.arange(len(listed))
+    shown, write = _pairs(uses.writer, len(uses.invoked))
+    shown, write = position[shown[position[shown] != UNSET]], write[position[shown] != UNSET]
+    name = uses.written_key[write].astype(np.int64) * len(listed) + shown
+    rows = np.argsort(name)
+    name, list_key, write = name[rows], uses.written_key[listed[shown[rows]]], write[rows]
+    # The rows of each pair of keys are now together, in the order of the list. Find the newest write up to each row.
+    keys = uses.written_key[write].astype(np.int64) * uses.keys + list_key
+    age = np.where(uses.place[write] == UNSET, uses.place.max() + 1, uses.place[write])
+    by_age = np.lexsort((age, keys))
+    newest = by_age[np.maximum.accumulate(np.argsort(by_age))]
+    key = uses.read_key[one].astype(np.int64)
+    row = np.searchsorted(name, key * len(listed) + last[beside], side="right") - 1
+    found = (last[beside] != UNSET) & (row >= 0) & (keys[row] == key * uses.keys + uses.read_key[beside])
+    return np.where(found, uses.writer[write[newest[row]]], np.int32(UNSET))
+
+
+def _pairs(transaction: Ints, transactions: int) -> tuple[Any, Any]:
+    """Returns all pairs of rows that belong to the same transaction, including each row with itself."""
+    rows = np.argsort(transaction, kind="stable")
+    at = np.searchsorted(transaction[rows], np.arange(transactions + 1))
+    count = np.diff(at)[transaction[rows]]
+    one = np.repeat(rows, count)
+    offset = np.arange(len(one)) - np.repeat(np.cumsum(count) - count, count)
+    return one, rows[at[transaction[one]] + offset]
 
 
 def _acyclic(known: Constraints, causes: Edges) -> Decision:

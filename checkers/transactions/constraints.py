@@ -1,7 +1,9 @@
 """Represents what is known about the order of transactions on registers, as a graph.
 
 The nodes are transactions. At levels with snapshots, a transaction has two nodes: it reads at its start, and writes at its
-commit. Other nodes represent real time. The edges are dependencies in Adya's sense: `wr` to a reader, `ww` to the writer of
+commit. Other nodes represent real time, or the elements of lists.
+
+The edges are dependencies in Adya's sense: `wr` to a reader, `ww` to the writer of
 a later version, `rw` from a reader to the writer of a later version, and the order that the isolation level requires.
 
 The search often needs to know what came before a transaction. To answer this quickly, it distributes the transactions
@@ -61,7 +63,7 @@ class Rule(msgspec.Struct, frozen=True):
     """The writes that a transaction must have seen. Each value in this list includes the writes of the values above it:
 
     - `values`: the writes whose values the transaction read
-    - `sources`: also all other writes of the transactions that wrote these values
+    - `sources`: also all other writes of the transactions that wrote these values, or any element of these lists
     - `causes`: also all writes that those transactions may have seen
     - `older`: also the writes of transactions that wrote older versions
     - `everything`: all earlier writes
@@ -83,6 +85,8 @@ class Uses(NamedTuple):
     """The transaction whose write the reader saw, or UNSET for the initial state."""
     writer: Ints
     written_key: Ints
+    place: Ints
+    """The position of each write in its list. UNSET for registers, and for appends that nobody read."""
     keys: int
     replaced: Ints = NO_PAIRS
     """Pairs of transactions where the second one certainly replaced a write of the first one."""
@@ -106,6 +110,7 @@ class Uses(NamedTuple):
             number[self.source[reads]],
             number[self.writer[writes]],
             self.written_key[writes],
+            self.place[writes],
             self.keys,
         )
 
@@ -138,6 +143,22 @@ class Uses(NamedTuple):
             missed=missed,
             lists=self.lists,
         )
+
+    def listed(self) -> tuple[Any, Any]:
+        """Returns the appends that reads showed, sorted by key and position. Also returns, for each read, where the last
+        append that it showed is in this array, or UNSET.
+
+        A read of a list also shows all earlier appends to this list.
+        """
+        rows = np.flatnonzero(self.place != UNSET)
+        if not len(rows):
+            return rows, np.full(len(self.reader), UNSET)
+        rows = rows[np.lexsort((self.place[rows], self.written_key[rows]))]
+        names = self.writer[rows].astype(np.int64) * self.keys + self.written_key[rows]
+        wanted = self.source.astype(np.int64) * self.keys + self.read_key
+        by_name = np.argsort(names)
+        found = by_name[np.searchsorted(names[by_name], wanted).clip(max=len(rows) - 1)]
+        return rows, np.where(names[found] == wanted, found, UNSET)
 
     def without_reads(self, readers: Any) -> Uses:
         """Returns a copy without the reads of each transaction t for which `readers[t]` is true."""
@@ -181,6 +202,9 @@ class Constraints:
         if self._last:
             edges.append(edges_between(2 * every, 2 * every + 1))
         self._nodes = self._first
+        if rule.sees in ("sources", "causes"):  # the stronger levels follow `ww` edges, which imply these
+            edges.append(self._earlier_elements())
+            self._nodes += int((uses.place != UNSET).sum())
         orders: list[tuple[Order, Ints]] = [
             (rule.order, every),
             (assumed[0], every[np.flatnonzero(assumed[1])]),
@@ -245,6 +269,23 @@ class Constraints:
     def before(self, earlier: Any, later: Any) -> Edges:
         """Returns `rw` edges, from the start of `earlier[i]` to the commit of `later[i]`, for each i."""
         return edges_between(self._moments * earlier, self._moments * later + self._last)
+
+    def _earlier_elements(self) -> Edges:
+        """Returns paths from the writer of each element of a list to all transactions that read this element.
+
+        To keep the number of edges small, each list has a chain of additional nodes, one for each append.
+        """
+        uses = self.uses
+        rows, last = uses.listed()
+        node = self._nodes + np.arange(len(rows))
+        same = uses.written_key[rows[1:]] == uses.written_key[rows[:-1]]
+        return np.concatenate(
+            [
+                edges_between(uses.writer[rows], node),
+                edges_between(node[:-1][same], node[1:][same]),
+                edges_between(node[last[last != UNSET]], uses.reader[last != UNSET]),
+            ]
+        )
 
     def _ordered(self, order: Order, members: Ints) -> Edges:
         """Returns edges for the order of the transactions in `members`."""

@@ -13,6 +13,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from graphlib import CycleError, TopologicalSorter
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -245,7 +246,7 @@ def cycles(
         if (
             order == "process"
             and not names & {"fractured-read", "causal-read"}
-            and (cycle := Search(_with(ordered, graph.missed(left)), left, order).causal())
+            and (cycle := Search(_with_reads(ordered, graph, left), left, order).causal())
         ):
             found.append(msgspec.structs.replace(cycle, name="causal-read"))
         worse = {
@@ -266,7 +267,7 @@ def cycles(
 
 def _without_order(edges: Edges, nodes: set[int], graph: Graph, indefinite: Collection[int]) -> list[Cycle]:
     search = Search(edges, nodes)
-    missed = Search(_with(edges, graph.missed(nodes)), nodes)
+    missed = Search(_with_reads(edges, graph, nodes), nodes)
     found = [cycle] if (cycle := Search(edges, nodes.difference(indefinite)).g0()) else []
     if not found and (cycle := search.g0()):
         found.append(msgspec.structs.replace(cycle, indefinite=True))
@@ -336,6 +337,11 @@ def _in_either_order(
         return msgspec.structs.replace(certain, opposite=worse.steps)
 
     return fails([], pairs) if pairs else None
+
+
+def _with_reads(edges: Edges, graph: Graph, nodes: Collection[int]) -> Edges:
+    """Adds a direct edge for each write that a transaction saw or missed. The weak levels follow no `ww` edges."""
+    return _with(edges, chain(graph.missed(nodes), graph.seen(nodes)))
 
 
 def _with(edges: Edges, added: Iterable[tuple[int, int, Dependency]]) -> Edges:

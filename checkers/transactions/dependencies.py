@@ -70,6 +70,8 @@ class _Versions(msgspec.Struct, frozen=True):
     following: dict[Any, list[Any]]
     writers: dict[Any, int]
     readers: dict[Any, list[int]]
+    order: list[Any]
+    """The elements of a list that reads showed, in order. Empty for a register."""
 
 
 class Graph:
@@ -104,6 +106,21 @@ class Graph:
                         for t in left:
                             if t != writer:
                                 yield t, writer, Dependency("rw", each.key, version, new)
+
+    def seen(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
+        """Yields pairs of transactions where the second one read an element that the first one appended.
+
+        The `wr` edges of the graph are not enough for this, because they begin only at the writer of the last element.
+        """
+        for each in self.versions:
+            earlier = dict[int, Any]()
+            for version in each.order:
+                for t in each.readers.get(version, ()):
+                    for writer, element in earlier.items() if t in nodes else ():
+                        if writer != t:
+                            yield writer, t, Dependency("wr", each.key, None, element)
+                if each.writers[version] in nodes:
+                    earlier[each.writers[version]] = version
 
     def add(self, source: int, destination: int, dependency: Dependency) -> None:
         if source != destination:
@@ -284,7 +301,7 @@ class Inference:
                 for t in ts:
                     self.graph.add(writers[version], t, Dependency("wr", key, None, version))
         after = defaultdict[Any, list[Any]](list)
-        self.graph.versions.append(_Versions(key, after, writers, readers))
+        self.graph.versions.append(_Versions(key, after, writers, readers, order or []))
         for old, new in following:
             if new not in writers:
                 continue

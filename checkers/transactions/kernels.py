@@ -325,6 +325,7 @@ def uses(history: History, table: Transactions, committed: Any, versions: Versio
         transaction[before[read]],
         transaction[wrote],
         steps.key[wrote],
+        versions.place[wrote],
         table.keys,
         _different(transaction[replaced]),
         _different(transaction[missed]),

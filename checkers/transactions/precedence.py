@@ -2,7 +2,7 @@
 
 The loops run as ordinary Python for small histories, and are compiled for large ones. Edges have the form of
 `constraints.Edges`. The first nodes represent transactions: each transaction has one node for each of the `moments` at
-which it takes effect. All other nodes represent real time.
+which it takes effect. All other nodes represent real time, or the elements of lists.
 """
 
 from heapq import heappop, heappush

@@ -90,6 +90,7 @@ def uses(found: Sequence[Transaction]) -> tuple[Any, Uses] | None:
     processes = {process: i for i, process in enumerate(dict.fromkeys(found[t].process for t in committed))}
     reads = list(dict.fromkeys(reads))
     writes = [(number[t], keys[key]) for t, key in last if t in number]
+    place = {(t, key): i for key, appended in lists.items() for i, t in enumerate(appended)}
     replaced = [pair for appended in lists.values() for pair in pairwise(appended) if pair[0] != pair[1]]
     # Appends that nobody read came after the last append that was read.
     replaced += [
@@ -108,6 +109,7 @@ def uses(found: Sequence[Transaction]) -> tuple[Any, Uses] | None:
         column(number[by] for _, _, by in reads),
         column(t for t, _ in writes),
         column(key for _, key in writes),
+        column(place.get((t, key), UNSET) for t, key in last if t in number),
         len(keys),
         column(number[t] for pair in replaced for t in pair).reshape(-1, 2),
     )

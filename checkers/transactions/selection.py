@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from sunder.checkers.transactions.constraints import Uses
     from sunder.history.columns import Int64
 
+_WEAK = ("read-atomic", "causal")
+"""The levels at which a transaction must have seen the writers of all elements that it read, but nothing older."""
+
 
 class Selection(msgspec.Struct, frozen=True):
     found: list[Transaction]
@@ -114,6 +117,11 @@ def select(history: History, guarantee: Guarantee) -> Selection:
     if keys.any() or len(proofs):
         chosen, found, inference = judged(keys, proofs)
         committed[chosen[inference.committed]] = True
+        # A proof may leave out the writers of later elements, which connect a reader to the writer of an earlier one.
+        for edge in inference.graph.seen(
+            {t for level in _WEAK for t in _places(chosen, impossible.get(level, []))}
+        ):
+            inference.graph.add(*edge)
     else:
         chosen, found, inference = proofs, list[Transaction](), Inference([])
     done = committed[steps.transaction]

@@ -95,8 +95,7 @@ class _Versions:
                     continue
                 theirs = s.value[: len(s.value) - len(own.get(s.key, ()))]
                 self.whole &= s.value == found.setdefault(s.key, theirs) + own.get(s.key, ())
-                if theirs and (by := self.writer.get((s.key, theirs[-1]), n)) != n:
-                    self.wr.add((by, n))
+                self.wr |= {(by, n) for v in theirs if (by := self.writer.get((s.key, v), n)) != n}
                 later = order[s.key][len(theirs) :]
                 self._missed |= {(self.writer[s.key, v], n) for v in later if self.writer[s.key, v] != n}
             for key, values in own.items():

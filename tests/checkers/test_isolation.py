@@ -168,6 +168,14 @@ SMALL: dict[str, tuple[str, str]] = {
         "0 ok 0-2: append x 1; append y 1 | 1 ok 1-3: r x []; r y [1]",
         "read-atomic",
     ),
+    "a read of half of a transaction, behind a later append": (
+        "0 ok 1-2: append x 1; append y 1 | 1 ok 3-4: append y 2 | 2 ok 0-5: r x []; r y [1,2]",
+        "read-atomic",
+    ),
+    "a client that misses what came before an element in the middle of a list": (
+        "0 ok 1-2: append x 1 | 0 ok 3-4: append y 1 | 1 ok 5-6: append y 2 | 2 ok 0-7: r x []; r y [1,2]",
+        "causal",
+    ),
     "a reader that sees the wrong one of two concurrent transactions first": (
         "0 ok 0-5: r x []; r y []; append x 1 | 1 ok 1-2: append y 1 | 2 ok 3-4: r x []; r y [1]",
         "repeatable-read",

@@ -90,6 +90,18 @@ def test_dense_random_histories_get_the_same_verdict_at_every_level() -> None:
     ("anomaly", "transactions"),
     [
         ("fractured-read", [(1, "append z 6, append z 8"), (2, "r z 8")]),
+        ("fractured-read", [(0, "append x 1, append y 1"), (1, "append y 2"), (2, "r x, r y 1 2")]),
+        (
+            "fractured-read",
+            [
+                (0, "append x 1, append y 1"),
+                (1, "append x 2, append y 2"),
+                (2, "append y 3"),
+                (3, "r x 1, r y 1 2 3"),
+                (4, "r x 1 2"),
+            ],
+        ),
+        ("causal-read", [(0, "append x 1"), (0, "append y 1"), (1, "append y 2"), (2, "r x, r y 1 2")]),
         (
             "causal-read",
             [
