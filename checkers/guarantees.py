@@ -3,6 +3,7 @@
 If a guarantee is malformed, its checker reports the mistake and does not judge the history.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal, TypeVar, get_args
 
 import msgspec
@@ -199,6 +200,11 @@ ALSO_READ: dict[str, tuple[str, ...]] = {
 }
 """Maps a checker to the other checkers whose guarantees it also reads. For example, `convergence` reads the guarantee
 of `lost_writes`."""
+
+
+def also_read(checkers: Iterable[str]) -> set[str]:
+    """Returns the guarantees that these checkers read in addition to their own."""
+    return {name for checker in checkers for name in ALSO_READ.get(checker, ())}
 
 
 def usual_guarantee(checker: str) -> Any:

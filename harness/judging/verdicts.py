@@ -11,7 +11,7 @@ from copy import copy
 import msgspec
 
 from sunder.checkers import registry
-from sunder.checkers.guarantees import usual_guarantee
+from sunder.checkers.guarantees import also_read, usual_guarantee
 from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, decide, obligations, proved_by
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.problems import unknown
@@ -122,8 +122,9 @@ def _suited(header: Header) -> list[str]:
     if workload is None:
         listed = [*registry.PROMISES, *(name for name in registry.CHECKERS if name in header.guarantees)]
     else:
-        # A user's database declares guarantees only for this workload, so all of them count.
-        promised = [name for name in header.guarantees if name in registry.PROMISES and not built_in]
+        # Other databases declare guarantees only for this workload, so all of them count.
+        judgeable = set[str]() if built_in else registry.PROMISES.keys() - also_read(workload.checkers)
+        promised = [name for name in header.guarantees if name in judgeable]
         listed = [*workload.checkers, *promised]
     return [
         name

@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 
+from sunder.checkers.guarantees import also_read
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Help, Settings
@@ -83,7 +84,6 @@ class Txdb(System):
     }
 
     def __init__(self, settings: Settings) -> None:
-        self._workload = WORKLOADS[settings.workload]
         self._settings = settings
         self._options = own_options(settings, TxdbOptions)
         self._nodes: dict[str, Node] = {}
@@ -126,7 +126,8 @@ class Txdb(System):
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
-        return {name: terms for name, terms in promises.items() if name in self._workload.checkers}
+        judging = WORKLOADS[self._settings.workload].checkers
+        return {name: terms for name, terms in promises.items() if name in (*judging, *also_read(judging))}
 
     def connection(self, transport: Transport, node: str) -> TxdbConnection:
         return TxdbConnection(transport, node)

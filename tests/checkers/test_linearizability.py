@@ -190,9 +190,7 @@ def test_systems_without_the_guarantee_are_judged_only_on_request() -> None:
     assert "linearizability" not in [v.checker for v in judge(built_in).checks]
     assert judge(built_in, ["linearizability"]).sentence.startswith("invalid: linearizability: ")
     promised = parse(text, Header(workload="register", guarantees={"linearizability": True}))
-    verdict, sentence, _ = judge(promised)
-    assert verdict is Valid.INVALID
-    assert sentence == (
+    assert judge(promised).sentence == (
         "invalid: linearizability: Stale read: get of x (event 2) returned no value, "
         "although the put of 1 (event 0) had completed and no later operation deleted it"
     )
