@@ -18,7 +18,7 @@ def unproved(
     for each in obligations:
         if each.status in (Status.OPEN, Status.WAIVED):
             alike.setdefault((each.status, each.text), []).append(each.name)
-    for (status, text), names in sorted(alike.items(), key=lambda item: item[0][0]):
+    for (status, text), names in sorted(alike.items(), key=lambda item: (item[0][0], item[0][1] not in headline)):
         if text not in headline:
             yield status, f"{', '.join(names)}: {text}"
         elif others := [name for name in names if f" {name}: " not in headline]:
@@ -61,7 +61,7 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
         return ""
     if not (isinstance(sent, int) and isinstance(rate, int | float) and seconds and "heal" in history.phases):
         return ""
-    return f"{_number(sent / seconds)} of {_number(rate)} operations a second sent"
+    return f"{_number(sent / seconds)} operations a second sent ({_number(rate)} planned)"
 
 
 def _number(rate: float) -> str:

@@ -308,13 +308,14 @@ def obligations(found: Sequence[Obligation]) -> Markup:
         return Markup()
     rows = (
         {
-            "Obligation": join(el("code", each.name), el("span", each.claim, class_="under hint")),
+            "Obligation": el("code", each.name),
             "Status": el(
                 "span",
                 icon(TONES[each.status]),
                 el("span", str(each.status)),
                 class_=f"state tone-{TONES[each.status]}",
             ),
+            "What must be true": el("span", each.claim, class_="hint"),
             "Evidence": sentence(cut(each.text, LOG_TEXT_MAX)),
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))

@@ -121,9 +121,16 @@ def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: P
     report = (tmp_path / "latest" / "report.html").read_text()
     for text in (printed, report):
         assert "--waive names it; it would be open" in text
-        assert "of 50,000 operations a second sent" in text
+        assert "operations a second sent (50,000 planned)" in text
     assert printed.startswith("UNKNOWN  fault:pause: ")
     assert 'id="obligations"' in report
+
+
+def test_a_night_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("night.yaml").write_text("{nemeses: kill, seeds: 1, defaults: {time: 1s, waive: [fault, heal]}}")
+    code, printed, _ = command(["campaign", "night.yaml", "--workers", "1"])
+    assert (code, "1 of 1 cell passed; waived: fault, heal." in printed) == (0, True), printed
 
 
 def test_a_waiver_with_an_unknown_name_is_refused() -> None:

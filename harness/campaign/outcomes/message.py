@@ -58,6 +58,8 @@ def rest(s: Summary) -> str:
     if s.untested:
         reasons = [f"{system} ({reason.rstrip('.')})" for system, reason in s.untested.items()]
         parts.append(f"not tested: {listed(reasons, NAMED_MAX)}")
+    if s.waived:
+        parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
         parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown cells")
     if s.not_run:

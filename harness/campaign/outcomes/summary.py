@@ -27,6 +27,7 @@ from sunder.harness.machine import exits
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
 from sunder.harness.run import configuration
+from sunder.harness.systems.registry import SYSTEMS
 
 Counts = dict[Valid, int]
 
@@ -95,6 +96,15 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def red(self) -> list[Entry]:
         """The bugs that make the night fail, because they are not `accepted`."""
         return [entry for entry in self.entries if not entry.accepted]
+
+    @property
+    def waived(self) -> list[str]:
+        """What the user has waived in any configuration of the night."""
+        found: list[str] = []
+        for each in self.settings.values():
+            found += [*(each.waive or ()), *(SYSTEMS[each.system].waived if each.system in SYSTEMS else ())]
+            found += [f"all guarantees but {', '.join(each.checkers)}"] if each.checkers else []
+        return [*dict.fromkeys(found)]
 
     @property
     def clean(self) -> Counts:
