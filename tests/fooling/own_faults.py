@@ -1,0 +1,29 @@
+"""Faults as a user would write them. Some of them do not work."""
+
+import sunder
+
+
+class Arm(sunder.Fault):
+    """Tells the database or the saboteur that its time has come."""
+
+    inject = "touch /tmp/armed; echo armed"
+
+
+class ReadOnly(sunder.Fault):
+    """The primary refuses every second write."""
+
+    inject = "touch /tmp/read-only"
+    heal = "rm -f /tmp/read-only"
+    observe = "ls /tmp | grep -c '^read-only' || true"
+
+
+class Misses(ReadOnly):
+    inject = "touch /tmp/readonly"
+
+
+class NeverHeals(ReadOnly):
+    heal = "rm -f /tmp/readonly"
+
+
+class EndsEarly(ReadOnly):
+    inject = "touch /tmp/read-only; setsid sh -c 'sleep 1; rm /tmp/read-only' >/dev/null 2>&1 &"

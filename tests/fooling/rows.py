@@ -1,0 +1,144 @@
+"""The rows of the suite: what can be wrong, and the features with which it must be noticed.
+
+A new feature of sunder adds a value to FEATURES, and at least one defect that only this feature can show.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import combinations, product
+
+
+@dataclass(frozen=True)
+class Part:
+    """What a feature or a defect adds to a run."""
+
+    client: str = ""
+    """A base class of the client, from database.py."""
+    promise: str = ""
+    flags: str = ""
+    faults: tuple[str, ...] = ()
+
+
+FEATURES: Mapping[str, Mapping[str, Part]] = {
+    "level": {
+        "linearizable": Part("Register"),
+        "eventual": Part("StaleReads, Register", promise="no lost writes, converges within 5 s"),
+        "siblings": Part("WithSiblings", promise="eventual, converges within 5 s"),
+    },
+    "clients": {"anywhere": Part(), "at-leader": Part("FollowsLeader")},
+    "properties": {"no": Part(), "properties": Part("WithProperties")},
+    "backup": {"no": Part(), "backup": Part(faults=("at: 0.5s, fault: backup, for: 0.7s",))},
+    "preload": {"no": Part(), "preload": Part(flags="--preload 1MB")},
+    "earlier": {
+        "no": Part(),
+        "pause-and-skew": Part(
+            faults=(
+                "at: 2s, fault: pause, nodes: n3, for: 0.3s",
+                "at: 2s, fault: skew, offsets: {n1: 5s, n3: -5s}, for: 0.5s",
+            )
+        ),
+        "own-fault": Part(faults=("at: 2s, fault: read-only, nodes: n1, for: 0.5s",)),
+    },
+    "waiver": {"no": Part(), "waiver": Part(flags="--waive log:n2,node:n2")},
+}
+"""Each run has one value of each feature. Their faults end before the defect shows, which they must not excuse."""
+
+
+@dataclass(frozen=True)
+class Variant:
+    """The database and its environment, with at most one thing wrong."""
+
+    verdict: str
+    obligation: str = ""
+    """A pattern for the obligation that must be broken or open."""
+    faults: tuple[str, ...] = ()
+    needs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The values of features without which this is no defect, or cannot be seen."""
+    client: str = ""
+    flags: str = ""
+
+
+ARM = "at: 3s, fault: arm, nodes: n3"
+ARM_ALL = "at: 3s, fault: arm, nodes: all"
+KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
+KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
+CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
+LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
+DATA = "linearizability|lost_writes"
+ANYWHERE = {"clients": ("anywhere",)}
+BACKUP = {"backup": ("backup",)}
+
+VARIANTS = {
+    # Correct
+    "none": Variant("valid", faults=(CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")),
+    # The database raises an alarm
+    "aborts": Variant("invalid", "node:n3", (ARM,)),
+    "exits-quietly": Variant("invalid", "node:n3", (ARM,)),
+    "aborts-in-recovery": Variant("invalid", "node:n3", (KILL,)),
+    "hangs-in-recovery": Variant("unknown", "node:n3", (KILL,)),
+    "thread-dies": Variant("invalid", "log:n3", (ARM,)),
+    "rust-thread-panics": Variant("invalid", "log:n3", (ARM,)),
+    "data-race": Variant("invalid", "log:n3", (ARM,)),
+    "heap-overflow": Variant("invalid", "log:n3", (ARM,)),
+    "assertion-of-the-sdk": Variant("invalid", "log:n3", (ARM,)),
+    # The database breaks a promise
+    "never-joins": Variant("not valid", "formation", needs={"backup": ("no",)}),
+    "loses-last-writes": Variant("invalid", DATA, (KILL_PRIMARY,)),
+    "loses-large-values": Variant("invalid", "preload", (KILL_PRIMARY,), {"preload": ("preload",)}),
+    "garbles-values": Variant("invalid", DATA, (KILL_PRIMARY,)),
+    "acknowledges-when-cut-off": Variant("invalid", DATA, (LONG_CUT,), ANYWHERE),
+    "reads-stale-when-cut-off": Variant(
+        "invalid", DATA, (LONG_CUT,), {**ANYWHERE, "level": ("linearizable",)}
+    ),
+    "never-catches-up": Variant("invalid", "convergence", (ARM, CUT), {"level": ("eventual",)}),
+    "catches-up-slowly": Variant("invalid", "convergence", (ARM, CUT), {"level": ("eventual",)}),
+    "drops-siblings": Variant("invalid", "lost_writes", needs={"level": ("siblings",)}),
+    "keeps-siblings": Variant("invalid", "siblings", needs={"level": ("siblings",)}),
+    "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
+    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 2.5s"),
+    "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
+    "restore-fails": Variant("invalid", "restore", needs=BACKUP),
+    # The test does not do what it says
+    "restore-does-nothing": Variant("unknown", "restore", needs=BACKUP),
+    "property-raises": Variant("unknown", "property:marker", client="WithBrokenProperty"),
+    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, CUT)),
+    "rules-vanish": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
+    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, CUT)),
+    "watchdog-resumes": Variant(
+        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 3s")
+    ),
+    "fault-misses": Variant("unknown", "fault:misses", ("at: 3.5s, fault: misses, nodes: n1, for: 1s",)),
+    "fault-ends-early": Variant(
+        "unknown", "fault:ends-early", ("at: 3.5s, fault: ends-early, nodes: n1, for: 3s",)
+    ),
+    "heal-does-nothing": Variant(
+        "unknown", "heal:never-heals", ("at: 3.5s, fault: never-heals, nodes: n1, for: 1s",)
+    ),
+}
+
+Row = tuple[str, dict[str, str]]
+"""The name of a variant, and the value of each feature."""
+
+
+def pairs(row: Row) -> set[tuple[tuple[str, str], ...]]:
+    """Returns the pairs that a row covers: the variant with each feature, and for correct variants any two features."""
+    name, chosen = row
+    found: set[tuple[tuple[str, str], ...]] = {(("variant", name), each) for each in chosen.items()}
+    return found | set(combinations(chosen.items(), 2)) if VARIANTS[name].verdict == "valid" else found
+
+
+def possible(name: str) -> list[Row]:
+    allowed = [VARIANTS[name].needs.get(feature, [*values]) for feature, values in FEATURES.items()]
+    return [(name, dict(zip(FEATURES, values, strict=True))) for values in product(*allowed)]
+
+
+def rows(name: str) -> Iterator[Row]:
+    """Yields a few rows that cover all pairs of a variant. Each variant begins with other values."""
+    candidates = possible(name)
+    turn = [*VARIANTS].index(name) * 37 % len(candidates)
+    candidates = candidates[turn:] + candidates[:turn]
+    missing = set().union(*map(pairs, candidates))
+    while missing:
+        best = max(candidates, key=lambda row: len(pairs(row) & missing))
+        missing -= pairs(best)
+        yield best

@@ -1,0 +1,197 @@
+"""A small replicated database with defects that can be switched on. Without a defect, it is correct.
+
+The first node is the primary. It appends each write to a log on its disk. The other nodes copy this log, and pass writes
+on to the primary. A read goes to the primary too, unless the client asks for the node's own copy. Each request and each
+answer is one line of JSON.
+"""
+
+import asyncio
+import itertools
+import json
+import os
+import sys
+import threading
+import time
+from pathlib import Path
+
+PRIMARY, ME, FOLDER, DEFECT = sys.argv[1:]
+PORT = 8000
+LOG, STARTED = Path(FOLDER, "log"), Path(FOLDER, "started")
+RESTARTED = STARTED.exists()
+LINE_BYTES_MAX = 1 << 26
+
+ALARMS = {
+    "data-race": "==================\nWARNING: DATA RACE\nWrite at 0x00c000012345 by goroutine 7:\n"
+    "  main.(*Log).append()\n      /src/log.go:41 +0x44\n==================",
+    "heap-overflow": "==7==ERROR: AddressSanitizer: heap-buffer-overflow on address 0x602000000014\n"
+    "    #0 0x4011d6 in append_entry /src/log.c:41\nSUMMARY: AddressSanitizer: heap-buffer-overflow",
+    "rust-thread-panics": "thread 'replicator' panicked at src/log.rs:41:9:\nthe log has a gap",
+}
+"""What programs in other languages print before they go on."""
+
+HARMLESS = (
+    "WARN lost the connection to a peer, will try again\njava.io.IOException: Connection reset by peer\n"
+    "\tat org.example.Peer.read(Peer.java:41)\nINFO option panic_on_error is off; 0 assertions failed"
+)
+"""What healthy databases print during faults."""
+
+
+class Node:
+    def __init__(self) -> None:
+        self.generation, self.entries, self.values = 0, [], {}
+        self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
+        self.began, self.turns = time.monotonic(), itertools.count()
+
+    def apply(self, entry: list) -> None:
+        key, value, replaced = entry
+        self.entries.append(entry)
+        if DEFECT == "drops-siblings" or replaced is None:
+            self.values[key] = [value]
+        elif DEFECT == "keeps-siblings":
+            self.values[key] = [*self.values.get(key, []), value]
+        else:
+            self.values[key] = [*(v for v in self.values.get(key, []) if v not in replaced), value]
+
+    def load(self, generation: int, entries: list) -> None:
+        self.generation, self.entries, self.values = generation, [], {}
+        for entry in entries:
+            self.apply(entry)
+
+    def recover(self) -> None:
+        lines = LOG.read_text().split("\n")[:-1] if LOG.exists() else []
+        entries = [json.loads(line) for line in lines]
+        if DEFECT == "loses-last-writes":
+            entries = entries[:-30]
+        if DEFECT == "loses-large-values":
+            entries = [[key, value if len(str(value)) < 1000 else "", old] for key, value, old in entries]
+        self.replace(entries)
+
+    def replace(self, entries: list) -> None:
+        self.load(time.monotonic_ns(), entries)
+        self.file = LOG.with_name("new").open("w")
+        self.write(entries)
+        LOG.with_name("new").replace(LOG)
+        os.fsync(os.open(FOLDER, os.O_RDONLY))
+
+    def write(self, entries: list) -> None:
+        self.file.writelines(json.dumps(entry) + "\n" for entry in entries)
+        self.file.flush()
+        os.fsync(self.file.fileno())
+
+    async def answer(self, what: str, *rest):
+        if what == "leads":
+            return ME == PRIMARY
+        if what == "generation":
+            return self.generation
+        if what == "log":
+            return {"length": len(self.entries), "last": self.entries[-5:]}
+        if what == "own" or (what == "get" and self.is_primary):
+            garbled = DEFECT == "garbles-values" and RESTARTED
+            return ["\x07garbage"] if garbled else self.values.get(rest[0], [])
+        if not self.is_primary:
+            try:
+                return await ask_primary(what, *rest)
+            except OSError:
+                if what == "get" and DEFECT == "reads-stale-when-cut-off":
+                    return self.values.get(rest[0], [])
+                if what == "put" and DEFECT == "acknowledges-when-cut-off":
+                    return None
+                raise
+        return await self.answer_as_primary(what, *rest)
+
+    async def answer_as_primary(self, what: str, *rest):
+        match what:
+            case "put":
+                if Path("/tmp/read-only").exists() and next(self.turns) % 2:
+                    return "refused"
+                if RESTARTED and DEFECT == "stays-read-only":
+                    return "refused"
+                if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 4.5:
+                    return "refused"
+                self.write([[*rest]])
+                self.apply([*rest])
+            case "changes":
+                generation, length = rest
+                return self.generation, self.entries[length if generation == self.generation else 0 :]
+            case "restore":
+                self.replace(rest[0])
+        return None
+
+    async def copy(self) -> None:
+        generation, entries = await ask_primary("changes", self.generation, len(self.entries))
+        if generation != self.generation:
+            self.load(generation, [])
+        for entry in entries:
+            self.apply(entry)
+
+    async def follow(self) -> None:
+        while True:
+            try:
+                await self.copy()
+            except OSError:
+                print(HARMLESS, flush=True)
+                if DEFECT == "never-catches-up" and Path("/tmp/armed").exists():
+                    return
+                if DEFECT == "catches-up-slowly" and Path("/tmp/armed").exists():
+                    await asyncio.sleep(12)
+            await asyncio.sleep(0.03)
+
+    async def misbehave(self) -> None:
+        """Shows the defects that need no fault. The test says when, so that they come after its other faults."""
+        while not Path("/tmp/armed").exists():
+            await asyncio.sleep(0.1)
+        if DEFECT in ALARMS:
+            print(ALARMS[DEFECT], file=sys.stderr, flush=True)
+        match DEFECT:
+            case "aborts":
+                os.abort()
+            case "exits-quietly":
+                os._exit(0)
+            case "thread-dies":
+                threading.Thread(target=lambda: {}["compaction"], name="compactor").start()
+            case "assertion-of-the-sdk":
+                said = {"hit": True, "must_hit": True, "assert_type": "always", "display_type": "Always"}
+                said |= {"message": "the log has no gap", "id": "the log has no gap", "condition": False}
+                with open(os.environ["ANTITHESIS_SDK_LOCAL_OUTPUT"], "a") as file:
+                    file.write(json.dumps({"antithesis_assert": said}) + "\n")
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            while line := await reader.readline():
+                writer.write(json.dumps(await self.answer(*json.loads(line))).encode() + b"\n")
+        except OSError:
+            pass  # the client sees that its connection is closed
+        finally:
+            writer.close()
+
+    async def run(self) -> None:
+        STARTED.touch()
+        if RESTARTED and DEFECT == "aborts-in-recovery":
+            os.abort()
+        if RESTARTED and DEFECT == "hangs-in-recovery":
+            await asyncio.Event().wait()
+        if self.is_primary:
+            self.recover()
+        while not self.is_primary and not self.generation:
+            await asyncio.gather(self.copy(), asyncio.sleep(0.05), return_exceptions=True)
+        server = await asyncio.start_server(self.serve, "0.0.0.0", PORT, limit=LINE_BYTES_MAX)
+        await asyncio.gather(
+            server.serve_forever(), self.misbehave(), *([] if self.is_primary else [self.follow()])
+        )
+
+
+async def ask_primary(*request):
+    """Raises OSError if the primary does not answer in time."""
+    async with asyncio.timeout(2 if request[0] == "changes" and not request[2] else 0.4):
+        reader, writer = await asyncio.open_connection(PRIMARY, PORT, limit=LINE_BYTES_MAX)
+        try:
+            writer.write(json.dumps(request).encode() + b"\n")
+            line = await reader.readline()
+        finally:
+            writer.close()
+    if not line.endswith(b"\n"):
+        raise ConnectionError("the primary has closed the connection")
+    return json.loads(line)
+
+
+asyncio.run(Node().run())
