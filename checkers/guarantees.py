@@ -84,6 +84,8 @@ class RegisterGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     """Whether registers must be linearizable, or only regular (`RegularRegister`)."""
     unread: Literal["unknown", "valid"] = "unknown"
     """The verdict if no read succeeded."""
+    versions: Literal["", "rising", "exact"] = ""
+    """What the numbers in `meta["version"]` of the answers must satisfy (checkers/versions.py)."""
 
     def first(self, key: Any) -> str | int | float | bool | None:
         """Returns the initial value of a register."""

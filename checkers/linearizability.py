@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sunder.checkers import models
+from sunder.checkers import models, versions
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
 from sunder.checkers.registers import (
     ANY,
@@ -36,7 +36,7 @@ QUICK_STATES_MAX = 20_000
 
 class Linearizability:
     name = "linearizability"
-    rank = ("siblings", "phantom", "failed-but-visible", "stale-read", "impossible-result")
+    rank = ("siblings", "phantom", "failed-but-visible", "stale-read", "impossible-result", "wrong-version")
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, RegisterGuarantee)
@@ -65,6 +65,8 @@ class Linearizability:
             left = history.run_kernels(judge_with_kernels, small=True)
             objects = objects if left is None else left.operations
             found, undecided, _ = _judge_all(objects, guarantee)
+        if guarantee.versions and not found:
+            found += versions.wrong_versions(history, exact=guarantee.versions == "exact")
         if not undecided and guarantee.unread == "unknown" and (why := untested(read=reads, changed=changed)):
             undecided.append(why)
         return conclude(history, self, found, undecided, evidence={"objects": number, "reads": reads})

@@ -99,6 +99,7 @@ def check(
     model: str | Model = "",
     isolation: str = "",
     initial: Any = ...,
+    nil_reads: str = "",
     checkers: Sequence[str] = (),
 ) -> Result:
     """Judges a history.
@@ -109,10 +110,11 @@ def check(
     `model` is the kind of object that the clients used, such as `register` or `set`, or your own `sunder.Model`. By
     default, it is guessed from the operations. `isolation` is the isolation level that transactions must have, such as
     `snapshot-isolation`, or the consistency level of sets, counters, banks and ids, such as `linearizable`. `initial` is the
-    value that every register held before the test. By default, it is guessed.
+    value that every register held before the test. By default, it is guessed. `nil_reads` says what a read of None from a
+    register means: `empty` or `failed`.
     `checkers` names the checkers to run instead of the default ones.
     """
-    return _result().check(history, model, isolation, initial, checkers)
+    return _result().check(history, model, isolation, initial, nil_reads, checkers)
 
 
 def _result() -> Any:

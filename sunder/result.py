@@ -119,7 +119,9 @@ def _of(outcome: Outcome) -> Result:
     )
 
 
-def check(history: Any, model: str | Model, isolation: str, initial: Any, checkers: Sequence[Any]) -> Result:
+def check(
+    history: Any, model: str | Model, isolation: str, initial: Any, nil_reads: str, checkers: Sequence[Any]
+) -> Result:
     """Judges one or more histories. Returns the worst result."""
     load_plugins()
     if isinstance(model, Model):
@@ -128,7 +130,7 @@ def check(history: Any, model: str | Model, isolation: str, initial: Any, checke
     names = [
         each if isinstance(each, str) else _registered({"checkers": each})["checkers"] for each in checkers
     ]
-    options = parse_options(model=model or None, isolation=isolation or None)
+    options = parse_options(model=model or None, isolation=isolation or None, nil_reads=nil_reads or None)
     if initial is not ...:
         options = msgspec.structs.replace(options, initial=initial)
     if isinstance(history, str | Path):

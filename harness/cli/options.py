@@ -87,6 +87,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     @option("--format form", "tool that wrote the file  [default: guessed]", "NAME")
     @option("--model", "data type, such as register or set  [default: guessed]", "NAME")
     @option("--initial", "initial value of every register, in EDN  [default: guessed]", "VALUE")
+    @option("--nil-reads", "what a read of nil from a register means: empty or failed", "MEANING")
     @option(
         "--isolation",
         "level that transactions or objects must have, such as snapshot-isolation or linearizable  [default: depends on the data]",
@@ -94,11 +95,16 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     )
     @wraps(command)
     def collected(
-        form: str | None, model: str | None, initial: str | None, isolation: str | None, **rest: Any
+        form: str | None,
+        model: str | None,
+        initial: str | None,
+        isolation: str | None,
+        nil_reads: str | None,
+        **rest: Any,
     ) -> int:
         from sunder.harness.judging.histories import parse_options
 
-        return command(options=parse_options(form, model, initial, isolation), **rest)
+        return command(options=parse_options(form, model, initial, isolation, nil_reads), **rest)
 
     return collected
 

@@ -28,10 +28,14 @@ from sunder.history.formats import catalog, edn
 from sunder.history.formats.meaning import Reading
 from sunder.history.formats.models import MODELS
 from sunder.history.history import History, Malformed
+from sunder.history.limits import printable, short
 from sunder.history.stored import Stored
 
 SUNDER = "sunder"
 """The name of sunder's own format."""
+
+NIL_READS = {"empty": "nothing", "failed": "anything"}
+"""Maps the choices of `--nil-reads` to what the register may have held."""
 
 
 class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +44,8 @@ class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
     format: str = ""
     model: str = ""
     initial: Any = UNSET
+    nil_reads: str = ""
+    """What a read of nil from a register means: a value of NIL_READS."""
     isolation: str = ""
     """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
     the level that the system promised. If it promised none, this is the strictest level for transactions and registers, and
@@ -54,6 +60,7 @@ def parse_options(
     model: str | None = None,
     initial: str | None = None,
     isolation: str | None = None,
+    nil_reads: str | None = None,
 ) -> FormatOptions:
     """Reads the options of the command line. Raises UsageProblem for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
@@ -63,7 +70,10 @@ def parse_options(
     known = dict.fromkeys([*levels.LEVELS, *CONSISTENCY_LEVELS])
     if isolation is not None and isolation not in known:
         raise unknown("isolation level", isolation, known)
+    if nil_reads is not None and nil_reads not in NIL_READS:
+        raise UsageProblem(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
     return FormatOptions(
+        nil_reads=NIL_READS.get(nil_reads or "", ""),
         isolation=isolation or "",
         format=format or "",
         model=model or "",
@@ -102,7 +112,12 @@ def read_histories(
         return [recorded_by_sunder(history, options)]
     try:
         found = catalog.load_histories(
-            file, format=options.format, model=options.model, initial=options.initial, partial=partial
+            file,
+            format=options.format,
+            model=options.model,
+            initial=options.initial,
+            nil_reads=options.nil_reads,
+            partial=partial,
         )
     except Malformed as problem:
         raise UsageProblem(f"{file}: {problem}") from None
@@ -144,6 +159,8 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
         raise UsageProblem(
             "sunder wrote this history and knows its initial values: leave out the option `initial`"
         )
+    if options.nil_reads:
+        raise UsageProblem("sunder wrote this history and knows which reads failed: leave out --nil-reads")
     names = checkers_of(history)
     if options.model:
         if options.model not in models.MODELS:
@@ -168,7 +185,11 @@ def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
     try:
         events = [msgspec.to_builtins(row, enc_hook=_plain) for row in cast("Iterable[Any]", operations)]
         found = catalog.parse_histories(
-            msgspec.json.encode(events), format="jepsen-json", model=options.model, initial=options.initial
+            msgspec.json.encode(events),
+            format="jepsen-json",
+            model=options.model,
+            initial=options.initial,
+            nil_reads=options.nil_reads,
         )
     except (Malformed, TypeError) as problem:
         raise UsageProblem(f"the operations cannot be judged: {problem}") from None
@@ -289,12 +310,16 @@ def check_history(found: Reading, checkers: Sequence[str] = (), around: Around =
     """Judges a history, by default with the checkers that suit it.
 
     If the history can be read in two ways, the verdict is invalid only if both readings are invalid. If both are, the
-    result describes the reading with fewer anomalies.
+    result describes the cautious reading, or else the one with fewer anomalies.
     """
     result = _check(found, checkers, around)
     if result.verdict is Valid.INVALID and found.other is not None:
-        other = _check(found.other, checkers, around)
-        if other.verdict is not Valid.INVALID or _anomalies(other) < _anomalies(result):
+        other = check_history(msgspec.structs.replace(found.other, dropped=found.dropped), checkers, around)
+        if (
+            other.verdict is not Valid.INVALID
+            or other.read.cautious
+            or _anomalies(other) < _anomalies(result)
+        ):
             return other
     return result
 
@@ -305,8 +330,11 @@ def _anomalies(result: Checked) -> int:
 
 def _check(found: Reading, checkers: Sequence[str], around: Around) -> Checked:
     valid, sentence, checks = verdicts.judge(found.history, checkers or found.judged_by, around=around)
-    if valid is Valid.VALID and found.doubt:
+    if found.doubt and (valid is Valid.VALID or (valid is Valid.UNKNOWN and found.cautious)):
         valid = Valid.UNKNOWN
         checks = [msgspec.structs.replace(each, valid=valid, reason=found.doubt) for each in checks]
         sentence = verdicts.sentence(valid, checks)
+    if found.dropped and checks:
+        said = short(printable("; ".join(filter(None, [checks[0].not_judged, *sorted(found.dropped)]))), 500)
+        checks = [msgspec.structs.replace(checks[0], not_judged=said), *checks[1:]]
     return Checked(read=found, verdict=valid, sentence=sentence, checks=tuple(checks))

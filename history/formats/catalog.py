@@ -67,7 +67,13 @@ def recognised(head: bytes) -> bool:
 
 
 def load_histories(
-    path: Path, *, format: str = "", model: str = "", initial: Any = UNSET, partial: bool = False
+    path: Path,
+    *,
+    format: str = "",
+    model: str = "",
+    initial: Any = UNSET,
+    nil_reads: str = "",
+    partial: bool = False,
 ) -> list[Reading]:
     """Reads the histories in a file from another tool. Raises Malformed if this fails. The message does not contain the file's name."""
     try:
@@ -76,7 +82,9 @@ def load_histories(
         raise limits.unreadable(problem) from None
 
     def read(body: bytes) -> list[Reading]:
-        return parse_histories(body, format=format, model=model, initial=initial, folder=path.parent)
+        return parse_histories(
+            body, format=format, model=model, initial=initial, nil_reads=nil_reads, folder=path.parent
+        )
 
     try:
         return read(body)
@@ -139,11 +147,17 @@ def _beside(known: Format, folder: Path) -> Format:
 
 @without_gc()
 def parse_histories(
-    body: bytes, *, format: str = "", model: str = "", initial: Any = UNSET, folder: Path | None = None
+    body: bytes,
+    *,
+    format: str = "",
+    model: str = "",
+    initial: Any = UNSET,
+    nil_reads: str = "",
+    folder: Path | None = None,
 ) -> list[Reading]:
     """Reads the histories in a file. `body` is the content of the file, and `folder` is the folder that contains it.
 
-    Raises Malformed if the format is unknown or the content is damaged.
+    `nil_reads` replaces the field of the same name in the format. Raises Malformed if the format is unknown or the content is damaged.
     """
     body = body.removeprefix(BOM)
     known = formats_by_name().get(format) if format else tell(body[:HEAD_BYTES])
@@ -151,6 +165,8 @@ def parse_histories(
         raise Malformed("this is not a history in a known format; `sunder docs foreign` lists the formats")
     if folder is not None:
         known = _beside(known, folder)
+    if nil_reads:
+        known = msgspec.structs.replace(known, nil_reads=nil_reads)
     try:
         body = known.rewritten(body)
         if compiled.worthwhile_for(body) and compiled.available():

@@ -25,9 +25,9 @@ def start_ns(first_ns: int) -> int:
 
 
 class Events:
-    """Stores events as columns. `more` holds the rare fields of an event: `key`, `error`, `final` and `node`."""
+    """Stores events as columns. `more` holds the rare fields of an event: such as `key`, `error` and `node`."""
 
-    __slots__ = ("f", "line", "more", "part", "process", "time", "timed", "type", "value")
+    __slots__ = ("dropped", "f", "line", "more", "part", "process", "time", "timed", "type", "value")
 
     def __init__(self, line: Callable[[int], int], part: str = "") -> None:
         """`line` converts the position of an event to its line number, which starts at 1. `part` is the name of this
@@ -42,6 +42,8 @@ class Events:
         self.time: list[int] = []
         self.more: dict[int, dict[str, Any]] = {}
         self.line: Callable[[int], int] = line
+        self.dropped: set[str] = set()
+        """Describes each part of the answers that no checker will see, such as `the field :ttl of answers`."""
 
     def __len__(self) -> int:
         return len(self.type)
@@ -154,9 +156,9 @@ class Format(msgspec.Struct, frozen=True):
     stored: str = ""
     """Where this tool stores the history in the folder of a run, as a pattern. If files in several folders match,
     together they contain one history."""
-    nil_reads: str = "anything"
+    nil_reads: str = "unclear"
     """What a read of nil means. `anything`: the register may have had any value, as in Knossos. `nothing`: the
-    register was empty, as in Porcupine's logs."""
+    register was empty, as in Porcupine's logs. `unclear`: clients of this tool use nil in both ways."""
     failed_cas: str = "nothing"
     """What a failed cas means. `observes`: it proves that the register held a different value, as in Porcupine.
     `nothing`: it is ignored, as in Knossos."""

@@ -37,9 +37,10 @@ from sunder.history.compiled import NoColumns
 from sunder.history.formats import edn
 from sunder.history.formats.events import SHUFFLED, Events, Format, start_ns
 from sunder.history.formats.initial_values import unusual
-from sunder.history.formats.meaning import Reading, translated, with_terms
+from sunder.history.formats.meaning import Reading, translated, understood, with_terms
 from sunder.history.formats.models import MODELS, Model, key_of
 from sunder.history.formats.notations import repeat_writes
+from sunder.history.history import Malformed
 from sunder.history.maps import NEMESIS, Values
 from sunder.history.maps import Events as Table
 from sunder.history.op import Header, Op
@@ -54,7 +55,7 @@ PROCESSES_MAX = 1 << 26
 """An upper limit for process numbers. Larger numbers would need too much memory."""
 
 SAMPLE_EVENTS = 1000
-"""The number of events to examine, to find out whether the answers of transactions repeat the writes."""
+"""The number of events to examine, to find out what the answers contain besides the values that the kernels read."""
 
 FAILURES_MAX = 100
 """The maximum number of failed operations to examine. Their errors may say that a key was missing."""
@@ -130,10 +131,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     if chosen is None:
         raise NoColumns("the compiled kernels do not support this model")
     read_part = cast("Callable[[bytes], Events]", format.read)
-    if chosen.name == "txn":
-        first = ForeignLines(events, lambda part: []).maps(range(min(SAMPLE_EVENTS, len(events.table.start))))
-        if repeat_writes(read_part(first)):
-            raise NoColumns("the answers do not repeat the writes")
+    dropped = _dropped(events, format, chosen)
     columns, keyed = columns_of(events, chosen)
     lines = ForeignLines(events, lambda part: translated(read_part(part), chosen, keyed=keyed))
     harness = tuple(lines.some(np.flatnonzero(~clients).tolist()))
@@ -162,7 +160,22 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
             pairs = zip(steps.key[unwritten[first]].tolist(), value[unwritten[first]].tolist(), strict=True)
             doubt = unusual(dict(zip(pairs, times.tolist(), strict=True)), lists=table.lists)
             foreign = msgspec.structs.replace(foreign, doubt=doubt)
-    return foreign
+    return msgspec.structs.replace(foreign, dropped=dropped)
+
+
+def _dropped(events: Scanned, format: Format, model: Model) -> frozenset[str]:
+    """Returns what the first answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
+    read = cast("Callable[[bytes], Events]", format.read)
+    first = ForeignLines(events, lambda part: []).maps(range(min(SAMPLE_EVENTS, len(events.table.start))))
+    if model.name == "txn" and repeat_writes(read(first), set()):
+        raise NoColumns("the answers do not repeat the writes")
+    try:
+        sample = understood(read(first), format, model=model.name)
+    except Malformed:
+        raise NoColumns("the first events have an unusual form") from None
+    if model.name != "txn" and "versions" in sample.history.header.guarantees[model.checker]:
+        raise NoColumns("the kernels do not judge versions")
+    return sample.dropped
 
 
 def _first_elements(table: Transactions) -> Int64:

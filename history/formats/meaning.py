@@ -23,7 +23,7 @@ from sunder.history.formats.events import (
 )
 from sunder.history.formats.guessing import guess, keyed, misfit
 from sunder.history.formats.models import MODELS, Model, Operation, data, key_of, plain
-from sunder.history.formats.notations import as_numbers, returns_text, usual
+from sunder.history.formats.notations import as_numbers, field, returns_text, usual
 from sunder.history.formats.several_keys import as_transactions
 from sunder.history.history import History, Malformed
 from sunder.history.op import NEMESIS, PROBE, Header, Op
@@ -37,6 +37,11 @@ REFUSABLE = frozenset({"put", "cas", "enqueue", "acquire", "release", "transfer"
 
 UNTIMED = "strong-session-serializable"
 """The strictest isolation level that can be judged without times."""
+
+NIL_UNCLEAR = (
+    "a read returned nil although the register had a value; add `--nil-reads empty` if nil means that there is no "
+    "value, or `--nil-reads failed` if it means that the read failed"
+)
 
 
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +60,14 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     """Another plausible interpretation. It is tried if checkers find anomalies with the first one."""
     doubt: str = ""
     """The reason why this interpretation may be wrong, or "". With a reason, a valid verdict becomes unknown."""
+    cautious: bool = False
+    """Whether this interpretation assumes less than the first one, so that its anomalies hold in both."""
+    dropped: frozenset[str] = frozenset()
+    """Describes each part of the file's answers that no checker sees."""
+
+    def or_else(self, last: Reading) -> Reading:
+        """Returns a copy that tries `last` after all its other interpretations."""
+        return msgspec.structs.replace(self, other=self.other.or_else(last) if self.other else last)
 
 
 def understood(events: Events, format: Format, *, model: str = "", initial: Any = UNSET) -> Reading:
@@ -63,9 +76,10 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
     `model` and `initial` are guessed unless they are given. Raises Malformed if an event is invalid or an option does
     not fit.
     """
+    dropped = events.dropped
     if format.syntax is not None:
         events = chronological(events)
-    part, events = events.part, _in_range(usual(events))
+    part, events = events.part, _in_range(usual(events, dropped))
     if not events.timed:
         format = msgspec.structs.replace(format, timed=False)
     several, certain = as_transactions(events) if model in ("", "txn") else (None, False)
@@ -93,6 +107,7 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
         )
     if model in ("", "bank-overdraft"):
         chosen = _guessed(chosen, events)
+    chosen = _with_versions(chosen, events, dropped)
     answers = Answers()
     ops = translated(events, chosen, keyed=keyed(events, chosen), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
@@ -102,7 +117,9 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
         reading = with_terms(
             model, format, ops, keys, lambda header: History(header, ops), initial=initial, part=part
         )
-        return msgspec.structs.replace(reading, doubt=reading.doubt or strange)
+        return msgspec.structs.replace(
+            reading, doubt=reading.doubt or strange, dropped=frozenset(dropped | answers.dropped)
+        )
 
     found = judged_as(chosen)
     if name == "pn-counter" and not model and not any("final" in op.meta for op in ops):
@@ -111,8 +128,25 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
         every = judged_as(MODELS["counter"])
         return every if format.syntax == LINES else msgspec.structs.replace(every, other=found)
     if name == "register" and several:
-        return msgspec.structs.replace(found, other=understood(several, format, model="txn", initial=initial))
+        return found.or_else(understood(several, format, model="txn", initial=initial))
     return found
+
+
+def _with_versions(chosen: Model, events: Events, dropped: set[str]) -> Model:
+    """Returns a model that also judges the versions in the answers. Adds the versions that it cannot judge to `dropped`."""
+    names = {name for more in events.more.values() for name in more.get("versions", ())}
+    # A delete may reset the version of its key.
+    if names and chosen.checker == "linearizability" and chosen.operations and "delete" not in events.f:
+        judged = min(names, key=lambda name: (not name.lower().endswith("version"), name))
+        names.remove(judged)
+        for more in events.more.values():
+            if judged in more.get("versions", ()):
+                more["version"] = more["versions"][judged]
+        # A revision may count the writes to all keys, so a read may return a revision that no write of its key has.
+        versions = "exact" if judged.lower().endswith("version") else "rising"
+        chosen = msgspec.structs.replace(chosen, terms={**chosen.terms, "versions": versions})
+    dropped.update(map(field, names))
+    return chosen
 
 
 def _guessed(chosen: Model, events: Events) -> Model:
@@ -145,9 +179,21 @@ def with_terms(
     `ops` may leave out events that do not affect the choice. `keys` is the number of keys.
     """
 
-    if chosen.name == "kv":
+    if chosen.name == "kv" and format.nil_reads == "unclear":
         # In a key-value store, a read of nil means that the key is missing.
         format = msgspec.structs.replace(format, nil_reads="nothing")
+
+    if format.nil_reads == "unclear" and chosen.checker == "linearizability" and chosen.operations:
+
+        def meant(nil_reads: str) -> Reading:
+            clear = msgspec.structs.replace(format, nil_reads=nil_reads)
+            return with_terms(chosen, clear, ops, keys, history, initial=initial, part=part)
+
+        if not any(map(_reads_nil, ops)):
+            return meant("anything")
+        return meant("nothing").or_else(
+            msgspec.structs.replace(meant("anything"), doubt=NIL_UNCLEAR, cautious=True)
+        )
 
     # etcd numbers its changes. These numbers show which keys existed before the test.
     numbered = any("revision" in op.meta for op in ops)
@@ -275,6 +321,8 @@ class Answers:
     def __init__(self) -> None:
         self.odd: dict[str, str] = {}
         """Maps each operation to its first strange answer."""
+        self.dropped: set[str] = set()
+        """Describes the answers that the model has no place for."""
         self._fitting: set[str] = set()
 
     def take(self, convert: Callable[[Any], Any], events: Events, row: int, value: Any) -> tuple[str, Any]:
@@ -302,8 +350,7 @@ def translated(events: Events, model: Model, *, keyed: bool, answers: Answers | 
     """
     answers = answers or Answers()
     operations = _accepting_text(events, model, _operations(events, model, keyed=keyed))
-    open_of: dict[int | str, int] = {}
-    ops: list[Op] = []
+    open_of, ops = dict[int | str, int](), list[Op]()
 
     def invoked(row: int, process: int | str, value: Any) -> Op:
         operation, key, more = operations[events.f[row]], model.key, events.more.get(row, {})
@@ -313,8 +360,16 @@ def translated(events: Events, model: Model, *, keyed: bool, answers: Answers | 
             key = None  # all keys, or those with a prefix
         if keyed:
             key, value = key_of(value[0]), value[1]
-        value = operation.argument(value)
-        return Op(process, "invoke", operation.f, key, value, *_rest(more), events.time[row], row)
+        return Op(
+            process,
+            "invoke",
+            operation.f,
+            key,
+            operation.argument(value),
+            *_rest(more),
+            events.time[row],
+            row,
+        )
 
     def completed(row: int, at: int, kind: Any, value: Any) -> Op:
         asked, result, more = ops[at], None, events.more.get(row, {})
@@ -331,6 +386,8 @@ def translated(events: Events, model: Model, *, keyed: bool, answers: Answers | 
             # For Jepsen's `set`, nil means "no result". For `set-full`, nil means an empty set.
             nothing = value is None and model.name == "set"
             kind, result = ("info", None) if nothing else answers.take(convert, events, row, value)
+        elif kind == "ok" and _says_more(value, events.value[at], asked, keyed):
+            answers.dropped.add(f"the values that :{events.f[row]} returns")
         if "key" in more and "key" in events.more.get(at, {}):
             _check_key(more["key"], asked)
         return Op(asked.process, kind, asked.f, asked.key, result, *_rest(more), events.time[row], row)
@@ -364,6 +421,16 @@ def translated(events: Events, model: Model, *, keyed: bool, answers: Answers | 
     return ops
 
 
+def _says_more(answer: Any, request: Any, asked: Op, keyed: bool) -> bool:
+    """Whether the answer to a change contains data other than what the client sent. Words such as `ok` are no data."""
+    if answer == request:
+        return False
+    if keyed and is_pair(answer):
+        answer = answer[1]
+    sent = asked.value if isinstance(asked.value, list) else [asked.value]
+    return not isinstance(answer, str | bool | None) and answer != asked.value and answer not in sent
+
+
 def _refuses(value: Any, keyed: bool) -> bool:
     return (value[1] if keyed and is_pair(value) else value) is False
 
@@ -389,7 +456,7 @@ def _rest(more: dict[str, Any]) -> tuple[str | None, str | None, dict[str, Any]]
         flags
         | {
             name: more[name]
-            for name in ("revision", "until", "prefix", "transaction", "batch")
+            for name in ("revision", "version", "until", "prefix", "transaction", "batch")
             if name in more
         },
     )
@@ -455,13 +522,17 @@ def _register_terms(model: Model, format: Format, ops: list[Op], initial: Any) -
     remarks = [_initially(first)]
     if format.nil_reads == "anything":
         terms["nil_reads"] = format.nil_reads
-        if any(op.type == "ok" and op.f == "get" and not op.value for op in ops):
+        if any(map(_reads_nil, ops)):
             remarks.append("reads of nil are ignored")
     if format.failed_cas == "observes":
         terms["failed_cas"] = format.failed_cas
         if any(op.type == "fail" and op.f == "cas" for op in ops):
             remarks.append("a failed cas proves that the register held a different value")
     return terms, f", {'; '.join(remarks)}"
+
+
+def _reads_nil(op: Op) -> bool:
+    return op.type == "ok" and op.f == "get" and not op.value
 
 
 def _initially(first: Any) -> str:

@@ -27,8 +27,14 @@ _FINAL_READ = re.compile(r"(final|last)[-_]?read|read[-_]?(final|last)", re.IGNO
 """Matches the names that some tests give to the reads after the last fault."""
 
 
-def usual(events: Events) -> Events:
+VERSION = re.compile(r":?(?!creat)\w*?[-_]?(version|revision)|:?(rev|modified[-_]?index)", re.IGNORECASE)
+"""Matches the names of fields with a number that rises with each write."""
+
+
+def usual(events: Events, dropped: set[str]) -> Events:
     """Returns the events in the usual notation. Raises Malformed if only some events name their process.
+
+    Adds to `dropped` what the usual notation cannot express.
 
     Elle's examples have no `:f`, sometimes no `:process`, and sometimes only completions. Some tools write transactions as
     `:read` and `:write`. Jepsen's kafka workload writes each operation as a list of steps.
@@ -58,7 +64,11 @@ def usual(events: Events) -> Events:
         for row in clients:
             if is_pair(value := events.value[row]) and is_pair(value[1]):
                 events.value[row] = [value[0], value[1][1]]
-    _without_versions(events, clients)
+                _keep(events, row, {"version": value[1][0]}, dropped)
+    _without_versions(events, clients, dropped)
+    for row in clients if events.more else ():
+        if other := events.more.get(row, {}).get("other"):
+            _keep(events, row, other, dropped)
     sent = {str(events.value[row]) for row in clients if events.f[row] == "enqueue"}
     for row in clients if "dequeue" in asked else ():
         # Some clients report an empty queue as a failure.
@@ -79,12 +89,28 @@ def usual(events: Events) -> Events:
     if "" in asked or step in STEPS:
         for row in clients:
             events.f[row] = "txn"
-        repeat_writes(events)
+        repeat_writes(events, dropped)
         _registers_of_lists(events, clients)
     return events
 
 
-def _without_versions(events: Events, clients: list[int]) -> None:
+def _keep(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:
+    """Keeps the version among the `fields` that an answer has besides its value. Adds all others to `dropped`."""
+    for name, value in fields.items() if events.type[row] == "ok" else ():
+        if type(value) is int and VERSION.fullmatch(str(name)):
+            events.more.setdefault(row, {}).setdefault("versions", {})[str(name).removeprefix(":")] = value
+        elif value is not None:
+            dropped.add(field(name))
+
+
+def field(name: Any) -> str:
+    """Describes a part of the answers. `name` is a key of a map, or (length, position) in a list."""
+    if isinstance(name, tuple):
+        return "what answers contain besides the value"
+    return f"the field :{str(name).removeprefix(':')[:40]} of answers"
+
+
+def _without_versions(events: Events, clients: list[int], dropped: set[str]) -> None:
     """Replaces answers such as `{:value 1 :version 5}` or `[1 5]` with the value that the client sent.
 
     The answers to writes show which entry is the value.
@@ -113,6 +139,10 @@ def _without_versions(events: Events, clients: list[int]) -> None:
             answer = _without_key(value, sent.get(events.process[row]))
             plain = _at(places[0], answer)
             events.value[row] = plain if answer is value else [value[0], plain]
+            several = cast("list[Any]", answer) if isinstance(plain, list) else [answer]
+            for each in several if plain is not answer else ():
+                rest = {place: entry for place, entry in _entries(each).items() if place != places[0]}
+                _keep(events, row, rest, dropped)
 
 
 _SENDING = frozenset({"write", "w", "set", "put", "enqueue", "add"})
@@ -148,9 +178,9 @@ def _at(place: Any, answer: Any) -> Any:
     return cast("Any", answer) if found is None or isinstance(found, list | dict) else found
 
 
-def repeat_writes(events: Events) -> bool:
+def repeat_writes(events: Events, dropped: set[str]) -> bool:
     """Adds the writes of each transaction to its answer, if the answer contains only the reads. If the answer
-    repeats a written value with a version, removes this version. Returns whether any answer was changed."""
+    repeats a written value with a version, removes this version, and says so in `dropped`. Returns whether any answer was changed."""
     sent: dict[int | str, Any] = {}
     changed = False
     for row in events.clients():
@@ -170,6 +200,7 @@ def repeat_writes(events: Events) -> bool:
             elif any(_adds_version(*both) for both in zip(asked, reads, strict=False)):
                 both = zip(asked, reads, strict=False)
                 events.value[row] = [step if _adds_version(step, done) else done for step, done in both]
+                dropped.add("what the answers to writes contain besides the value")
                 changed = True
     return changed
 

@@ -66,7 +66,7 @@ def _write(path: Path, output: Path | None, options: FormatOptions, allowed: All
         yield from _of_history(path, output, options, allowed)
     elif options != GUESS:
         raise UsageProblem(
-            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial and --isolation"
+            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, --nil-reads and --isolation"
         )
     else:
         with allowed.history(), allowed.step("report"):

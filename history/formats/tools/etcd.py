@@ -456,6 +456,8 @@ class Replay:
         )
         self._unanswered = tuple(sorted(unanswered, key=lambda i: calls[i][0]))
         self._counted = any(result.deleted for _, response in requests for result in response.results)
+        self.exact = True
+        """Whether the revisions showed the state of etcd at every request. `run` finds this out."""
         self._outdated = False
         """Whether an answer names an old revision, although a client already knew a later one."""
         self._places = self._in_order()
@@ -554,6 +556,7 @@ class Replay:
         last = self._search(new(exact=True)) if first <= 1 else None
         executed: list[Executed] = []
         if last is None:
+            self.exact = False
             last = self._search(new(exact=False))
             assert last is not None
             for i in self._unanswered:

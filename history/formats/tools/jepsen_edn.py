@@ -13,6 +13,8 @@ from sunder.history.stored import EDN as MAPS
 _MORE = {"key": "key", "error": "error", "final?": "final", "node": "node", "rebalance-log": "rebalanced"}
 """Optional keys of a map, and their names in `Events.more`."""
 
+_KNOWN = {*_MORE, "index", "op-index", "time", "process", "type", "f", "value"}
+
 SECONDS_MAX = 9e9
 """Floating-point times below this number are in seconds."""
 
@@ -77,6 +79,8 @@ def fields(op: dict[Any, Any]) -> Fields:
     more = {name: op[key] for key, name in _MORE.items() if op.get(key) is not None}
     if f == "acquire" and kind == "ok" and (fence := token(op)) is not None:
         more["token"] = fence
+    elif kind == "ok" and not _KNOWN.issuperset(op):
+        more["other"] = {key: value for key, value in op.items() if key not in _KNOWN and value is not None}
     return process, kind, str(f or "").removeprefix(":"), op.get("value"), _nanoseconds(time), more
 
 

@@ -81,7 +81,12 @@ def read_porcupine_json(body: bytes) -> Events:
         executed = [Executed(i, None, [part]) for i, part in enumerate(_each(requests, _key_value))]
     else:
         pairs = _each(requests, lambda row: etcd.pair(row.input, row.output))
-        earlier, executed = Replay(pairs, calls, watched).run()
+        replay = Replay(pairs, calls, watched)
+        earlier, executed = replay.run()
+        if not replay.exact and any(request.asked.conditions for request, _ in pairs):
+            events.dropped.add(
+                "the conditions of transactions, because the report does not show every state of etcd"
+            )
     begun = min((call for call, _ in calls), default=0)
     for part in earlier:
         for over in (False, True):
