@@ -3,6 +3,7 @@
 If a guarantee is malformed, its checker reports the mistake and does not judge the history.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal, TypeVar, get_args
 
 import msgspec
@@ -201,6 +202,19 @@ ALSO_READ: dict[str, tuple[str, ...]] = {
 }
 """Maps a checker to the other checkers whose guarantees it also reads. For example, `convergence` reads the guarantee
 of `lost_writes`."""
+
+
+def also_read(checkers: Iterable[str]) -> set[str]:
+    """Returns the guarantees that these checkers read in addition to their own."""
+    return {name for checker in checkers for name in ALSO_READ.get(checker, ())}
+
+
+def usual_guarantee(checker: str) -> Any:
+    """Returns what a checker judges if the user names it, although the database declares no such guarantee.
+
+    Returns None if the guarantee needs terms that only the user knows, such as a limit.
+    """
+    return {"lost_writes": "causal", "outages": None, "properties": None}.get(checker, True)
 
 
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:

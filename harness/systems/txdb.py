@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 
+from sunder.checkers.guarantees import also_read
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Help, Settings
@@ -119,12 +120,14 @@ class Txdb(System):
     def guarantees(self) -> dict[str, Any]:
         promised = self._options.promised_isolation
         level = self._options.isolation if promised == "same" else promised
-        return {
+        promises = {
             "availability": True,
             "logs": True,
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
+        judging = WORKLOADS[self._settings.workload].checkers
+        return {name: terms for name, terms in promises.items() if name in (*judging, *also_read(judging))}
 
     def connection(self, transport: Transport, node: str) -> TxdbConnection:
         return TxdbConnection(transport, node)
