@@ -56,6 +56,14 @@ def regular(path: Path, *, follow_links: bool = True) -> BinaryIO:
     return file
 
 
+def link_on_the_way(file: Path, folder: Path) -> Path | None:
+    """Returns a symbolic link between a folder and a file inside it, or None. The file itself may be this link."""
+    inner = file.relative_to(folder)
+    return next(
+        (folder / part for part in (inner, *inner.parents[:-1]) if (folder / part).is_symlink()), None
+    )
+
+
 def read_limited(path: Path, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
     """Reads a file, and unpacks it if it is compressed with gzip, bzip2 or xz.
 

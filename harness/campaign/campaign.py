@@ -78,7 +78,11 @@ class Campaign:
             raise UsageProblem(
                 f"cannot write {plan.folder}: {problem.strerror}: choose another folder with --runs"
             ) from None
-        self.outcomes = Outcomes(plan.folder / DATABASE)
+        try:
+            self.outcomes = Outcomes(plan.folder / DATABASE)
+        except BaseException:
+            self.lock.close()
+            raise
         last = self.outcomes.last()
         continued = last if resume else None
         if last is not None and last.finished is None:

@@ -18,7 +18,7 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes
 from sunder.harness.campaign.tracing import Shape, Tracer
-from sunder.harness.campaign.versions import Cause, Search, repeats
+from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, repeats
 from sunder.harness.report import results
 
 
@@ -28,16 +28,15 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
     `folder` is the campaign's folder.
     """
     for bug in outcomes.bugs(night).values():
-        if (
-            bug.inherited and not search.since
-        ):  # an earlier night was compared with a branch, but this one is not
-            outcomes.assign(night, msgspec.structs.replace(bug, inherited=False), [])
+        if bug.excused and not search.since:  # only an earlier night was compared with a branch
+            outcomes.assign(night, _judged(bug, UNKNOWN), [])
     others: defaultdict[str, list[tuple[Cause, Shape]]] = defaultdict(list)
     assigned: set[tuple[str, tuple[int, int]]] = set()
     known = outcomes.bugs(night)
     commits = [bug.commit for bug in known.values() if bug.commit and bug.commit.author and not search.since]
     untraced = [finding for finding in outcomes.findings(night) if not _is_traced(finding, known)]
-    with closing(Tracer(untraced, commits, search, outcomes.unknown(night)).causes(folder)) as found:
+    tracer = Tracer(untraced, commits, search, outcomes.unknown(night), outcomes.simulated(night))
+    with closing(tracer.causes(folder)) as found:
         for shape, cause in found:
             for commit in cause.commits:
                 bug, before = _bug(commit.id, [shape], folder, commit), outcomes.bugs(night).get(commit.id)
@@ -61,10 +60,11 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
         fingerprint: msgspec.structs.replace(
             _bug(fingerprint, [shape for _, shape in members], folder),
             between=members[0][0].between,
-            inherited=all(cause.inherited for cause, _ in members),
         )
         for fingerprint, members in others.items()
     }
+    if search.since:
+        described |= _compared(tracer, described, others)
     group_alike(outcomes, night, described)
     for bug in outcomes.bugs(night).values():
         search.tell(f"checking whether {bug.id} is gone")
@@ -73,6 +73,36 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
             outcomes.mark_fixed(bug, night)
         elif bug.unconfirmed != (gone is None):
             outcomes.assign(night, msgspec.structs.replace(bug, unconfirmed=gone is None), [])
+
+
+def _compared(
+    tracer: Tracer, described: Mapping[str, Bug], searched: Mapping[str, Sequence[tuple[Cause, Shape]]]
+) -> dict[str, Bug]:
+    """Returns a bug for each fingerprint in the simulator, which says whether the main branch has these failures too."""
+    # If no failure is old, nothing suggests that one without a shrunk run could be.
+    doubts = not tracer.search.go_on() or any(c.inherited for each in searched.values() for c, _ in each)
+    found: dict[str, Bug] = {}
+    for finding in tracer.findings:
+        name = finding.fingerprint
+        if name not in found and finding.cell in tracer.simulated and (name in searched or doubts):
+            bug = described.get(name) or _from_finding(name, tracer.findings)
+            found[name] = _judged(bug, tracer.compared(name, searched.get(name, ())))
+    return found
+
+
+def _judged(bug: Bug, like: Bug | Cause) -> Bug:
+    """Returns the bug with the result of a comparison with the main branch."""
+    return msgspec.structs.replace(bug, inherited=like.inherited, undecided=like.undecided)
+
+
+def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
+    """Describes a bug that has no shrunk run."""
+    members = [each for each in findings if each.fingerprint == fingerprint]
+    # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
+    # names this checker.
+    checker = f"invalid: {fingerprint.partition('/')[0]}: "
+    example = next((each for each in members if each.sentence.startswith(checker)), members[0])
+    return Bug(id=fingerprint, sentence=causes.reason(example.sentence), failure=fingerprint)
 
 
 def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None = None) -> Bug:
@@ -136,23 +166,22 @@ def group_alike(
         else:
             rest[finding.fingerprint].append(finding)
     for fingerprint, members in sorted(rest.items(), key=lambda item: -len(item[1])):
+        # Keep the result of an earlier search for the cause of these failures.
+        earlier = untraced.get(fingerprint) or known.get(members[0].bug or "")
+        was_searched = fingerprint in untraced or (not untraced and earlier is not None and bool(earlier.run))
+        described = _judged(_from_finding(fingerprint, members), earlier or UNKNOWN)
         together = Counter(
             bug
             for finding in members
             for bug in shown[finding.cell]
             # If the search found no commit for this fingerprint, its failures cannot belong to a bug whose commit is
             # known. Nor can they belong to a bug of the main branch, unless they occur on the main branch too.
-            if fingerprint not in untraced
-            or (known[bug].commit is None and known[bug].inherited <= untraced[fingerprint].inherited)
+            if (not was_searched or known[bug].commit is None) and known[bug].excused <= described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
-        # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
-        # names this checker.
-        checker = f"invalid: {fingerprint.partition('/')[0]}: "
-        example = next((each for each in members if each.sentence.startswith(checker)), members[0])
-        described = Bug(id=name, sentence=causes.reason(example.sentence), failure=fingerprint)
-        known[name] = _worst(known.get(name, described), untraced.get(fingerprint, described))
+        bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
+        known[name] = _judged(bug, described) if name == fingerprint else bug
         outcomes.assign(night, known[name], members)
         for finding in members:
             shown[finding.cell].add(name)

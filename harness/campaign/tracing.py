@@ -2,6 +2,9 @@
 
 A bug can hide others, for example if it makes every cell fail. So failed cells run again without the commits that cause
 their failures, and the search continues with the failures that remain.
+
+For a pull request, a bug of the main branch must not excuse a new one. So the cells also run on the main branch, and then
+without the commits that cause the old bugs.
 """
 
 from __future__ import annotations
@@ -9,12 +12,12 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache
-from itertools import count, islice
+from itertools import chain, count, islice
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Lock
@@ -34,6 +37,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.machine import scratch
 from sunder.harness.report import results
 from sunder.harness.report.recording import correct_reports
+from sunder.harness.reproduce.confidence import Rate
 from sunder.history.history import Malformed
 from sunder.nemeses import schedule as schedules
 
@@ -82,12 +86,19 @@ class Tracer:
         suspects: Iterable[Commit],
         search: Search,
         unknown: Collection[tuple[int, int]] = (),
+        simulated: Collection[tuple[int, int]] = (),
     ) -> None:
         """`suspects` are the commits that caused other failures. They are tried first, because one bug often causes
-        several kinds of failures. `unknown` are the configurations and seeds of cells without a verdict.
+        several kinds of failures. `unknown` are the configurations and seeds of cells without a verdict, and `simulated`
+        those of all cells in the simulator.
         """
         self.findings = findings
         self.unknown = unknown
+        self.simulated = simulated
+        self.rates: dict[str, tuple[Rate, Rate]] = {}
+        """For each fingerprint, how many of the same cells show it on the commit `search.since`, and on the latest one."""
+        self.behind = False
+        """Whether the search looks behind the bugs of the main branch, and so needs their commits too."""
         self.search = search._replace(go_on=lambda: search.go_on() and not self.stopped)
         self.stopped = False
         self.suspects = dict.fromkeys(suspects, 0)
@@ -115,14 +126,88 @@ class Tracer:
             runs = stack.enter_context(scratch.folder("cells"))
             with ThreadPoolExecutor(max(1, workers)) as pool:
                 try:
-                    small = [shape for shape in shapes if shape.events <= EVENTS_MAX]
-                    yield from self._causes(small, pool)
-                    later = [shape for shape in shapes if shape not in small and self._can_wait(shape)]
-                    yield from self._causes([s for s in shapes if s not in small and s not in later], pool)
-                    yield from self._hidden(folder, runs, pool)
-                    yield from ((shape, UNKNOWN) for shape in later if not self._belongs(shape))
+                    search = self._of_branch if self.search.since else self._of_night
+                    yield from search(shapes, folder, runs, pool)
                 finally:
                     self.stopped = True
+
+    def _of_night(
+        self, shapes: Sequence[Shape], folder: Path, runs: Path, pool: ThreadPoolExecutor
+    ) -> Iterator[tuple[Shape, Cause]]:
+        small = [shape for shape in shapes if shape.events <= EVENTS_MAX]
+        yield from self._causes(small, pool)
+        later = [shape for shape in shapes if shape not in small and self._can_wait(shape)]
+        yield from self._causes([s for s in shapes if s not in small and s not in later], pool)
+        yield from self._hidden(folder, runs, pool)
+        yield from ((shape, UNKNOWN) for shape in later if not self._belongs(shape))
+
+    def _of_branch(
+        self, shapes: Sequence[Shape], folder: Path, runs: Path, pool: ThreadPoolExecutor
+    ) -> Iterator[tuple[Shape, Cause]]:
+        """Compares the failures with the main branch. Looks further only as long as none of them is new."""
+        found: list[tuple[Shape, Cause]] = []
+        for each in self._causes(shapes, pool):
+            found.append(each)
+            yield each
+        if not all(cause.inherited for _, cause in found) or not found or self.search.run_cells is None:
+            return
+        self._compare(folder)
+        if not any(before.is_lower_than(now) for before, now in self.rates.values()):
+            self.behind = True
+            list(self._causes(shapes, pool))
+            yield from self._hidden(folder, runs, pool)
+
+    def _compare(self, folder: Path) -> None:
+        """Runs the cells of the failing configurations on the commit where the branch began, and fills `rates`.
+
+        The cells that passed run too. A harmless change can move a bug to other seeds, but does not make it more frequent.
+        """
+        assert self.search.run_cells is not None
+        examples = {
+            f.configuration: str(folder / run_name(f.run)) for f in self.findings if f.run is not None
+        }
+        every = (Finding("", c, seed, "", examples[c], None) for c, seed in self.simulated if c in examples)
+        cells = {
+            Cell(msgspec.structs.replace(cell.settings, reseed=())): finding.cell
+            for cell, finding in islice(_simulated(every), CELLS_MAX)
+        }
+        self.search.tell(f"running {len(cells)} cells on the main branch")
+        with self._copy() as copies:
+            for versions in reversed(copies):  # as in `_is_inherited`
+                running = self.search.run_cells(
+                    Queue([*cells]),
+                    self.search.workers,
+                    attempts_max=1,
+                    futures=self.search.futures,
+                    variables=versions.variables,
+                    go_on=self.search.go_on,
+                    is_late=lambda: not self.search.go_on(),
+                )
+                shown: dict[tuple[int, int], tuple[str, ...]] = {}
+                old = versions.prepared(self.search.since, ())
+                with suppress(subprocess.CalledProcessError, ClusterLost), old, closing(running):
+                    for result in running:
+                        if result.verdict is not Valid.HARNESS_ERROR:
+                            shown[cells[result.cell]] = result.answer.fingerprints
+                if shown:
+                    before = Counter(chain.from_iterable(shown.values()))
+                    now = Counter(f.fingerprint for f in self.findings if f.cell in shown)
+                    self.rates = {f: (Rate(before[f], len(shown)), Rate(now[f], len(shown))) for f in now}
+                    return
+
+    def compared(self, fingerprint: str, searched: Sequence[tuple[Cause, Shape]]) -> Cause:
+        """Decides whether the main branch has the failures with this fingerprint, for which no commit was found.
+
+        `searched` has the result of the search for each shrunk run that shows them.
+        """
+        before, now = self.rates.get(fingerprint, (Rate(0, 0), Rate(0, 0)))
+        if before.is_lower_than(now) or any(not (c.inherited or c.undecided) for c, _ in searched):
+            return UNKNOWN
+        # A run that was shrunk for another failure proves nothing about this one.
+        own = [c for c, shape in searched if shape.run == small_runs.folder_of(shape.run.parent, fingerprint)]
+        if before.matched or (own and all(cause.inherited for cause in own)):
+            return Cause(inherited=True)
+        return Cause(undecided=True)
 
     def _can_wait(self, shape: Shape) -> bool:
         """Whether to postpone the search for the cause of a failure whose shrunk run is still long.
@@ -131,7 +216,7 @@ class Tracer:
         without that commit, and the failure can then be shrunk further.
         """
         explained = {f.cell for f in self.findings if f.fingerprint in self.explained}
-        runs_again = self.search.run_cells is not None and not self.search.since
+        runs_again = self.search.run_cells is not None
         return runs_again and shape.cells <= explained and _is_simulated(shape.run)
 
     def _belongs(self, shape: Shape) -> bool:
@@ -172,7 +257,7 @@ class Tracer:
             for shape, cause in self._causes(_shapes(failed, runs), pool):
                 # These cells failed even without the commits in `left_out`, so another commit is the cause.
                 commits = tuple(commit for commit in cause.commits if commit not in self.left_out)
-                if not commits:
+                if cause.inherited or not commits:
                     continue
                 cell = next(f.cell for f in shape.findings if f.run == str(shape.run.parent))
                 kept = folders[cell] / f"{shape.run.name}-{commits[0].id}"
@@ -199,8 +284,10 @@ class Tracer:
         fingerprints = {finding.fingerprint for finding in shape.findings}
         # For a pull request, one guilty commit for each kind of failure is enough, because the pull request fails
         # anyway.
-        known = fingerprints & self.explained.keys() if self.search.since else None
-        if known:
+        explained = {
+            f for f, cause in [*self.explained.items()] if self.left_out.keys().isdisjoint(cause.commits)
+        }
+        if self.search.since and (known := fingerprints & explained):
             return self.explained[min(known)]
         if _is_simulated(shape.run):
             with self._copy() as versions:
@@ -216,12 +303,19 @@ class Tracer:
         return found
 
     def _guilty(self, run: Path, versions: Sequence[Versions]) -> Cause:
+        """Searches for the cause of the failure of a run in the simulator."""
+        without = [commit.id for commit in self.left_out]
+        inherited = _is_inherited(versions, run, self.search.since, without) if self.search.since else False
+        if inherited is None and not self.search.go_on():
+            return Cause(undecided=True)
+        found = UNKNOWN if inherited and not self.behind else self._commits(run, versions)
+        return msgspec.structs.replace(found, inherited=bool(inherited))
+
+    def _commits(self, run: Path, versions: Sequence[Versions]) -> Cause:
         """Searches for the commits that cause the failure of a run in the simulator."""
         for suspect, series in [*self.suspects.items()] if versions else ():
             if versions[series].also_causes(suspect, run):
                 return Cause((suspect,))
-        if self.search.since and _is_inherited(versions, run, self.search.since):
-            return Cause(inherited=True)
         found = UNKNOWN
         for series, each in enumerate(versions):
             found = each.cause(run)
@@ -238,7 +332,7 @@ class Tracer:
         """
         new = self.proved - self.left_out.keys()
         found = {commit: series for commit, series in self.suspects.items() if commit in new}
-        if not found or self.search.run_cells is None or self.search.since:
+        if not found or self.search.run_cells is None:
             return []
         self.left_out |= found
         self.suspects.clear()  # what remains has another cause
@@ -285,14 +379,14 @@ def _simulated(failed: Iterable[Finding]) -> Iterator[tuple[Cell, Finding]]:
                 yield Cell(msgspec.structs.replace(settings, seed=finding.seed)), finding
 
 
-def _is_inherited(versions: Sequence[Versions], run: Path, since: str) -> bool:
-    """Returns whether the commit `since` already shows the failure of a run.
+def _is_inherited(versions: Sequence[Versions], run: Path, since: str, without: Sequence[str]) -> bool | None:
+    """Returns whether the commit `since` already shows the failure of a run, or None if this could not be tested.
 
     Repeats the run with the entire code of this commit, because the failure may come from a change outside the store.
     If that is impossible, for example because a checker is new, takes only the store from this commit.
     """
-    answers = (each.is_inherited(run, since) for each in reversed(versions))
-    return next((answer for answer in answers if answer is not None), False)
+    answers = (each.is_inherited(run, since, without) for each in reversed(versions))
+    return next((answer for answer in answers if answer is not None), None)
 
 
 @contextmanager

@@ -79,6 +79,8 @@ class Cause(msgspec.Struct, frozen=True):
     between: str = ""
     inherited: bool = False
     """Whether the commit with which the campaign is compared shows the failure as often as the latest commit."""
+    undecided: bool = False
+    """Whether the evidence does not show if the failure is inherited, for example because the time ran out."""
 
 
 UNKNOWN = Cause()
@@ -106,6 +108,8 @@ class Search(NamedTuple):
     """The number of searches that run at once."""
     run_cells: RunCells | None = None
     """Runs failed cells again. If this is None, the search does not look for bugs that are hidden by other bugs."""
+    futures: int = 0
+    """The campaign's setting of this name. Cells that are compared with the commit `since` run with it too."""
     replay: Repeats | None = None
     """A function that repeats simulated runs, for example on other machines. By default, this machine repeats them."""
     go_on: Callable[[], bool] = lambda: True
@@ -202,11 +206,11 @@ class Versions:
         # Git expects an empty line after the change of a binary file.
         self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
 
-    def _now(self, run: Path) -> tuple[Rate | None, int]:
+    def _now(self, run: Path, without: Sequence[str] = ()) -> tuple[Rate | None, int]:
         """Returns how often a run fails on the latest commit, and how many attempts other commits need for a comparison."""
         now, times = None, 0
         for times in (ATTEMPTS_MIN, ATTEMPTS, ATTEMPTS_MAX // 2, ATTEMPTS_MAX):
-            now = self.rate(run, self.latest, times=times)
+            now = self.rate(run, self.latest, without, times)
             # The first attempt repeats the run exactly. If even that one passes, this code does not have the failure.
             if now is None or not now.matched or Rate(0, times).is_lower_than(now):
                 break
@@ -220,14 +224,14 @@ class Versions:
         left_out = self.rate(run, self.latest, [commit, *others], times)
         return included is not None and left_out is not None and left_out.is_lower_than(included)
 
-    def is_inherited(self, run: Path, since: str) -> bool | None:
+    def is_inherited(self, run: Path, since: str, without: Sequence[str] = ()) -> bool | None:
         """Returns whether the commit `since` already shows the failure of a run. Returns None if the run cannot be
-        repeated on this commit, or if the latest commit does not show the failure.
+        repeated on this commit, or if the latest commit does not show the failure. Takes the commits in `without` out of both.
         """
-        now, times = self._now(run)
-        before = self.rate(run, since, times=times)
+        now, times = self._now(run, without)
+        before = self.rate(run, since, without, times)
         if before is not None and 0 < before.matched < times == ATTEMPTS_MIN:
-            now, before = (self.rate(run, commit) for commit in (self.latest, since))
+            now, before = (self.rate(run, commit, without) for commit in (self.latest, since))
         if now is None or before is None or not now.matched:
             return None
         return before.matched > 0 and not before.is_lower_than(now)

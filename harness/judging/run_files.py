@@ -13,8 +13,8 @@ FAULTS = "faults.yaml"
 
 NODES = "nodes"
 CLIENT = "client"
-"""The folder with copies of the user's client, its plugins and its compose file. Their names end with .txt, so that no program runs
-them by mistake."""
+"""The folder with copies of the user's client, its plugins, its compose file and its small files for the nodes.
+Their names end with .txt, so that no program runs them by mistake."""
 
 LATEST = "latest"
 

@@ -36,7 +36,7 @@ def head_of(file: Path, count: int = catalog.HEAD_BYTES) -> bytes:
 def recorded(folder: Path) -> Path | None:
     """Returns the history file in a run folder of sunder, Jepsen, Maelstrom or etcd's robustness tests.
 
-    Returns None for any other folder.
+    Returns None for any other folder. The file may be a link, which `history_file` refuses.
     """
     if (folder / run_files.HISTORY).is_file():
         return folder / run_files.HISTORY
@@ -56,10 +56,17 @@ def history_file(path: Path) -> Path:
             if (run := run_files.newest(path)) is not None:
                 raise UsageProblem(f"{path} contains several runs: give one of them, such as {run}")
             raise UsageProblem(f"{path} holds no {run_files.HISTORY}: give a run folder or a history file")
-        return file
+        return _without_links(file, path)
     if not path.is_file():
         raise UsageProblem(f"{path} is neither a folder nor a file: give a run folder or a history file")
-    return path
+    return _without_links(path, path.parent) if (path.parent / run_files.SETTINGS).is_file() else path
+
+
+def _without_links(file: Path, folder: Path) -> Path:
+    """Returns a file of a run folder. Raises UsageProblem if the way to it has a link, which could lead to a private file."""
+    if link := limits.link_on_the_way(file, folder):
+        raise UsageProblem(f"{link} is a symbolic link, but a run may contain only files: remove it")
+    return file
 
 
 RUN_MARKS = frozenset({run_files.SETTINGS, "jepsen.log", "test.jepsen"})
@@ -75,6 +82,8 @@ class Contents(NamedTuple):
     """The folders of runs that ended before the first operation."""
     others: int
     """The number of other files."""
+    links: int = 0
+    """The number of links to files. They are not followed, because they could lead to private files."""
 
 
 def histories_within(path: Path) -> Contents:
@@ -88,24 +97,26 @@ def histories_within(path: Path) -> Contents:
     found: list[Path] = []
     without: dict[Path, set[str]] = {}
     """The folders without a history, each with the names of its files."""
-    others = 0
-    for name, folders, files in os.walk(inside):
+    others = links = 0
+    for name, folders, entries in os.walk(inside):
         folder = Path(name)
         folders[:] = sorted(f for f in folders if not f.startswith("."))
         if recorded(folder) is not None:
             folders.clear()
             found.append(folder)
             continue
+        files = [each for each in entries if not (folder / each).is_symlink()]
+        links += len(entries) - len(files)
         histories = [file for each in sorted(files) if catalog.recognised(head_of(file := folder / each))]
         found += histories
         if not histories:
             without[folder] = set(files)
         others += len(files) - len(histories)
     if not found:
-        return Contents([inside], [], 0)
+        return Contents([inside], [], 0, links)
     runs = {file if file.is_dir() else file.parent for file in found}
     parents = {run.parent for run in runs}
     # If a folder is next to other runs and has the files of a run, but no history, the run ended before its first
     # operation.
     empty = [folder for folder, names in without.items() if folder.parent in parents and names & RUN_MARKS]
-    return Contents(found, empty, others - sum(len(without[folder]) for folder in empty))
+    return Contents(found, empty, others - sum(len(without[folder]) for folder in empty), links)

@@ -68,11 +68,11 @@ class Recording:
         folder = create_folder(runs, title, settings.seed, now, latest=not campaign)
         started = {**surroundings.describe(), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
         variables: Mapping[str, str] = {} if campaign else os.environ  # campaigns ignore these variables
+        copies, missing = plugins.copies(settings)
+        started |= {"not_copied": missing} if missing else {}
         recording = cls(folder, settings, started, bool(repeats), variables)
         files = recording._description()
-        files |= {
-            f"{run_files.CLIENT}/{name}": text for name, text in plugins.copies(settings.compose).items()
-        }
+        files |= {f"{run_files.CLIENT}/{name}.txt": content for name, content in copies.items()}
         if settings.faults is not None:
             files[run_files.FAULTS] = f"{settings.faults}\n".encode()
         try:

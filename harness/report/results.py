@@ -56,6 +56,11 @@ class Saved(msgspec.Struct, frozen=True):
         """The plugins that the run used, each with the hash of its file."""
         return self.environment.get("plugins", {})
 
+    @property
+    def not_copied(self) -> list[str]:
+        """The user's files that the client read, but that are not in the run folder."""
+        return self.environment.get("not_copied", [])
+
 
 class _Version(msgspec.Struct):
     version: int = run_files.VERSION
@@ -66,6 +71,7 @@ class _Environment(msgspec.Struct):
 
     mutant: dict[str, Any] | None = None
     plugins: dict[str, str] = {}
+    not_copied: list[str] = []
     revision: str | None = None
 
 
@@ -136,7 +142,8 @@ def write_files(folder: Path, files: Mapping[str, bytes | str]) -> None:
     problems: list[OSError] = []
     for name, content in files.items():
         try:
-            (folder / name).parent.mkdir(exist_ok=True)
+            for inner in reversed(Path(name).parents):
+                (folder / inner).mkdir(exist_ok=True)
             write_file(folder / name, content)
         except OSError as problem:
             problems.append(problem)
@@ -234,8 +241,12 @@ def refuse_links(folder: Path) -> None:
     If somebody else made the folder, a link could copy this user's private files into the report or capsule. Reading a
     pipe could take forever.
     """
-    for inner in (folder, folder / run_files.NODES, folder / run_files.CLIENT):
-        for file in inner.glob("*"):
+    for inner, pattern in (
+        (folder, "*"),
+        (folder / run_files.NODES, "*"),
+        (folder / run_files.CLIENT, "**/*"),
+    ):
+        for file in inner.glob(pattern):
             if file.is_symlink() or not (file.is_file() or file.is_dir()):
                 kind = "a symbolic link" if file.is_symlink() else "a pipe or a device"
                 raise UsageProblem(f"{file} is {kind}, but a run may contain only files: remove it")

@@ -36,7 +36,7 @@ def pack(folder: Path, file: Path) -> int:
         raise UsageProblem(f"{file} exists: choose another file, or remove it")
     parts = [folder / name for name in PARTS if (folder / name).is_file()]
     parts += sorted((folder / run_files.NODES).glob("*.log"))
-    parts += sorted((folder / run_files.CLIENT).glob("*.txt"))
+    parts += sorted((folder / run_files.CLIENT).rglob("*.txt"))
     temporary = file.with_name(file.name + ".part")
     try:
         with zipfile.ZipFile(temporary, "x") as archive:

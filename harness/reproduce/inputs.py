@@ -161,8 +161,18 @@ def _with_code(run: results.Saved, problem: UsageProblem) -> UsageProblem:
     """
     for name in plugins.missing(run.plugins):
         if (copy := run.folder / run_files.CLIENT / f"{name}.txt").is_file():
+            others = [
+                str(f.relative_to(copy.parent)) for f in sorted(copy.parent.rglob("*.txt")) if f != copy
+            ]
+            more = (
+                f". Also read {', '.join(others)} in that folder, and save them next to it without .txt"
+                if others
+                else ""
+            )
+            lacking = f". Ask the sender for {', '.join(run.not_copied)}" if run.not_copied else ""
             return UsageProblem(
                 f"{run.folder} needs the code in {copy}: read it, save it as {shlex.quote(name)}, and add --plugin {shlex.quote(name)}"
+                + limits.short(more + lacking, 1000)
             )
     return problem
 

@@ -1,18 +1,16 @@
 """Runs tests in the emulated machine. Sends a request to sunder in the machine (run/guest.py), and reads its answer."""
 
 import os
-import sys
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
 from sunder.harness.config.settings import Settings, UsageProblem
 from sunder.harness.machine import screen
-from sunder.harness.run import plugins, reseeding
+from sunder.harness.run import own_files, plugins, reseeding
 from sunder.harness.run.plans import node_names
 from sunder.harness.run.test import Progress, Recorded, Test
 from sunder.harness.systems import custom
@@ -157,23 +155,11 @@ def _read_by(system: System, settings: Settings, plugins: list[Path]) -> set[Pat
     Leaves out files that are neither in the current folder nor in the folder of a plugin.
     """
     names = node_names(settings)
-    folders = [Path.cwd(), *(plugin.absolute().parent for plugin in plugins)]
     opened: set[Path] = set()
-    is_over = False
-
-    def note(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "open" and not is_over and isinstance(arguments[0], str):
-            opened.add(Path(arguments[0]).absolute())
-
-    sys.addaudithook(note)  # Python cannot remove an audit hook, so `is_over` turns it off
-    try:
+    with own_files.watched(opened):
         for name in names:
             system.program(name, dict.fromkeys(names, "127.0.0.1"))
-    finally:
-        is_over = True
-    return {
-        file for file in opened if file.is_file() and any(file.is_relative_to(folder) for folder in folders)
-    }
+    return {*own_files.named(opened, plugins)}
 
 
 def _requests(

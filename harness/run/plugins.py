@@ -13,6 +13,7 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, MutableMapping
+from contextlib import suppress
 from importlib.metadata import entry_points, packages_distributions, version
 from pathlib import Path
 from types import ModuleType
@@ -22,7 +23,9 @@ import msgspec
 
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.config.settings import PLUGGABLE, UsageProblem, unknown
+from sunder.harness.config.settings import PLUGGABLE, Settings, UsageProblem, unknown
+from sunder.harness.run import own_files
+from sunder.harness.run.plans import node_names
 from sunder.harness.systems import custom, faults, modelled
 from sunder.harness.systems.driver import Client
 from sunder.harness.systems.registry import SYSTEMS
@@ -36,6 +39,12 @@ VARIABLE = "SUNDER_PLUGINS"
 """The environment variable that names the plugins to load. Worker processes inherit it."""
 
 NAME = re.compile(r"[a-z][a-z0-9]*([_-][a-z0-9]+)*")
+
+COPY_BYTES_MAX = 1_000_000
+"""The maximum size of a file for the nodes that a run folder keeps a copy of."""
+
+_READ: dict[Path, set[Path]] = {}
+"""The files that each plugin opened while it was loaded."""
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -219,7 +228,10 @@ def _from_file(path: Path) -> ModuleType:
             f"{path.name} has the same name as the module {path.stem}, so Python cannot load both: rename the file, "
             f"for example to my_{path.name}"
         )
-    return importlib.import_module(path.stem)
+    if path.stem in sys.modules:
+        return sys.modules[path.stem]
+    with own_files.watched(_READ.setdefault(path, set())):
+        return importlib.import_module(path.stem)
 
 
 def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
@@ -280,10 +292,33 @@ def files() -> dict[Path, set[str]]:
     return found
 
 
-def copies(compose: str | None) -> dict[str, bytes]:
-    """Returns the content of the plugins' files and of the compose file, by name."""
-    named = [*files(), *([Path(compose)] if compose else [])]
-    return {f"{path.name}.txt": path.read_bytes() for path in named if path.is_file()}
+def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
+    """Returns the user's files that somebody else needs to repeat a run, by name, and the names of those left out.
+
+    These are the plugins, the compose file, and the small files that the client copies to the nodes. The client's other
+    files are left out, because they may contain passwords.
+    """
+    own = [Path(name) for name in _named() if name.endswith(".py")]
+    found = {name: path.read_bytes() for path, name in own_files.named(files(), own).items()}
+    if settings.compose and Path(settings.compose).is_file():
+        found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
+    opened, sent = {file for plugin in own for file in _READ.get(plugin, ())}, set[bytes]()
+    if own and isinstance(system := SYSTEMS[settings.system](settings), custom.System):
+        names = node_names(settings)
+        with suppress(UsageProblem), own_files.watched(opened):  # the run itself reports this problem
+            for name in names:
+                sent.update(system.program(name, dict.fromkeys(names, "127.0.0.1")).files.values())
+    missing: list[str] = []
+    for path, name in own_files.named(opened, own).items():
+        if name in found or path.suffix == ".pyc" or "site-packages" in path.parts:
+            continue
+        content = path.read_bytes() if path.stat().st_size <= COPY_BYTES_MAX else None
+        is_hidden = any(part.startswith(".") for part in Path(name).parts)  # this includes `..`
+        if content is not None and content in sent and not is_hidden and b"PRIVATE KEY" not in content:
+            found[name] = content
+        elif path.suffix != ".py" or content in sent:  # other Python files are installed modules
+            missing.append(name)
+    return found, missing
 
 
 def requirements() -> tuple[str, ...]:

@@ -107,6 +107,8 @@ def _whole(path: Path) -> bytes:
     bodies: list[bytes] = []
     left = limits.HISTORY_BYTES_MAX
     for each in sorted(file for file in path.parent.parent.glob(known.stored) if file.is_file()):
+        if link := limits.link_on_the_way(each, path.parent.parent):
+            raise Malformed(f"{link} is a symbolic link, but a run may contain only files; remove it")
         bodies.append(limits.read_limited(each, left))
         left -= len(bodies[-1])
     return b"\n".join(bodies)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from types import MappingProxyType
@@ -356,6 +356,7 @@ class Nights:
             )
             self.outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
         grouping.group(self.outcomes, night, self.folder, Search(**search))
+        grouping.group_alike(self.outcomes, night)  # as the command does before each summary
         return self.summary(night)
 
     def summary(self, night: Night) -> summary.Summary:
@@ -570,7 +571,7 @@ def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
 def test_a_branch_fails_only_for_the_bugs_that_it_brought(repository: Repository, nights: Nights) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     repository.git("checkout", "--quiet", "-b", "feature")
-    assert nights.run((LOST,), since=main).exit_code == 0
+    assert nights.run((LOST,), (), since=main).exit_code == 0
     guilty = repository.commit("Merge clocks sooner", add="convergence-diverged")
     found = nights.run((LOST,), (DIVERGED,), since=main)
     assert [(entry.bug.id, entry.accepted) for entry in found.entries] == [(guilty, False), (LOST, True)]
@@ -616,6 +617,94 @@ def test_a_failure_of_a_branch_does_not_join_a_bug_of_the_main_branch(
     found = nights.run((LOST, DIVERGED), (LOST,), since=main)
     assert [(entry.bug.id, entry.accepted) for entry in found.entries] == [(DIVERGED, False), (LOST, True)]
     assert found.exit_code == 1
+
+
+def test_a_branch_is_not_valid_if_old_bugs_fail_every_cell(repository: Repository, nights: Nights) -> None:
+    main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
+    found = nights.run((LOST,), (LOST,), since=main)
+    assert found.exit_code == 2
+    assert "0 of 2 cells passed; bugs of the main branch may hide new ones" in message.text(found)
+
+
+def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, nights: Nights) -> None:
+    main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
+    repository.commit("A harmless change", add="other")
+    found = nights.run((LOST,), (), since=main, go_on=lambda: False)
+    assert found.exit_code == 2
+    assert message.text(found).startswith("nightly shows 1 bug that may come from the main branch.")
+    assert nights.run((LOST,), (), since=main).exit_code == 0
+
+
+def cells_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
+    """Returns a `run_cells`. `failures` gets the files of the tested version and the seed of a cell."""
+
+    def run_cells(
+        queue: Queue, workers: int, *, variables: Mapping[str, str], runs: str = "", **_: object
+    ) -> Iterator[CellResult]:
+        (tree,) = map(Path, variables.values())
+        while taken := queue.take(()):
+            settings = taken[0].settings
+            shown, folder = failures(tree, settings.seed or 0), Path(runs, "cart", f"again-{settings.seed}")
+            for fingerprint in shown if runs else ():
+                small_run(small_runs.folder_of(folder, fingerprint))
+                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
+            verdict = Valid.INVALID if shown else Valid.VALID
+            yield CellResult(
+                taken[0], Answer(verdict=verdict, sentence="", fingerprints=shown, folder=str(folder))
+            )
+
+    return run_cells
+
+
+@pytest.mark.parametrize(("failing", "code"), [(3, 0), (19, 1)])
+def test_a_branch_must_not_make_an_old_failure_more_frequent(
+    repository: Repository, nights: Nights, failing: int, code: int
+) -> None:
+    """The shrunk runs show only the old bug, which fails with other seeds on the main branch."""
+    main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
+    run_cells = cells_that_fail(
+        lambda tree, seed: (LOST,) * (seed > 17 and (tree / "lost_writes-lost").exists())
+    )
+    cells = [(LOST,) * (seed < failing) for seed in range(20)]
+    assert nights.run(*cells, since=main, run_cells=run_cells).exit_code == code
+
+
+@pytest.mark.parametrize(
+    ("cells", "on_main", "code"), [(6, (LOST,), 1), (1, (LOST,), 2), (6, (LOST, DIVERGED), 0)]
+)
+def test_a_failure_without_a_shrunk_run_is_compared_by_its_cells(
+    repository: Repository,
+    nights: Nights,
+    monkeypatch: pytest.MonkeyPatch,
+    cells: int,
+    on_main: tuple[str, ...],
+    code: int,
+) -> None:
+    main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
+    showing = small_runs.showing
+    monkeypatch.setattr(small_runs, "showing", lambda cell: {LOST: showing(cell)[LOST]})
+    run_cells = cells_that_fail(
+        lambda tree, seed: on_main * (seed <= cells and (tree / "lost_writes-lost").exists())
+    )
+    assert nights.run(*[(LOST, DIVERGED)] * cells, (), since=main, run_cells=run_cells).exit_code == code
+
+
+def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
+    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    main = repository.commit("Simplify hints", add="hint")
+    guilty = repository.commit("Simplify reads", add="read")
+
+    def repeats(run: Path, variables: Mapping[str, str], *_: object, **_more: object) -> Rate:
+        (tree,) = map(Path, variables.values())
+        return Rate(20 * (tree / ("read" if "again" in run.parent.name else "hint")).exists(), 20)
+
+    monkeypatch.setattr(versions, "repeats", repeats)
+    run_cells = cells_that_fail(
+        lambda tree, _: (LOST,) * ((tree / "hint").exists() or (tree / "read").exists())
+    )
+    found = nights.run((LOST,), (LOST,), since=main, run_cells=run_cells)
+    assert (found.exit_code, [entry.bug.id for entry in found.red]) == (1, [guilty])
 
 
 def test_only_nights_with_since_accept_the_bugs_of_the_main_branch(

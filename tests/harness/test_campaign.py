@@ -662,7 +662,36 @@ def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str,
     with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
         database.execute(f"UPDATE {table} SET {column} = ?", (value,))
         database.commit()
-    assert "has content that sunder did not write" in refused(["bugs", "night.yaml"])
+    for name in ("bugs", "campaign"):
+        assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "UPDATE night SET revision = x'00ff'",
+        "UPDATE night SET started = 'yesterday'",
+        "UPDATE result SET sentence = CAST(x'ff' AS TEXT)",
+        "UPDATE result SET seconds = 1e999",
+        "UPDATE bug SET id = 'other'",
+        "DELETE FROM result",
+        "DELETE FROM configuration",
+        "DROP TABLE untested",
+        "ALTER TABLE result DROP COLUMN trace",
+    ],
+)
+def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> None:
+    with closing(Outcomes(Path("saved.sqlite"))) as outcomes:
+        night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
+        answer = Answer(verdict=Valid.INVALID, sentence="lost")
+        outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
+        grouping.group_alike(outcomes, night)
+        outcomes.connection.execute(damage)
+    Path("runs/night").mkdir(parents=True)
+    Path("saved.sqlite").rename("runs/night/campaign.sqlite")
+    Path("night.yaml").write_text("parts: [{workloads: cart, seeds: 1}]")
+    for name in ("bugs", "campaign"):
+        assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
 
 
 def test_ctrl_c_during_the_search_for_commits_keeps_the_summary(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -135,3 +135,69 @@ def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path)
     )
     copy.rename(colleague / "mine.py")
     assert "REPRODUCED  byte for byte" in sunder("replay", "a.sunder", *plugin, at=colleague)
+
+
+def test_no_command_reads_a_history_through_a_link_in_a_run(calm: Path) -> None:
+    (calm / "history.jsonl").rename("private")
+    (calm / "history.jsonl").symlink_to(Path("private").resolve())
+    for name in ("check", "explain", "export --edn", "report", "replay", "shrink", "capsule"):
+        for path in (calm, calm / "history.jsonl"):
+            assert "is a symbolic link" in " ".join(refused([*name.split(), str(path)]).split()), name
+
+
+def test_links_in_the_folders_of_other_tools_are_not_followed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("private").write_text("{:type :ok :process 0 :f :read :value :secret}")
+    for name in ("store/test/history.edn", "store/other.edn"):
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).symlink_to(Path("private").resolve())
+    code, _, err = command(["check", "store"])
+    said = " ".join(err.split())
+    assert code == 254
+    assert "history.edn is a symbolic link" in said and "skipped 1 symbolic links" in said
+
+
+CLIENT = """
+from pathlib import Path
+import sunder
+
+HERE = Path(__file__).parent
+SERVER = (HERE / "server.py").read_text()
+
+class Client(sunder.Client):
+    def open(self, node): ...
+    def read(self, key): ...
+    def write(self, key, value): ...
+
+class Mine(sunder.System):
+    port = 1
+    def command(self, node, nodes):
+        return "serve --password " + (HERE / "password").read_text()
+    def files(self, node, nodes):
+        return {"server.py": SERVER, **{name: HERE / name for name in ("conf/db.toml", "tls.key", "large")}}
+"""
+
+BEGIN = """
+from sunder.harness.report.recording import Recording
+from sunder.harness.run import configuration, plugins
+Recording.begin(configuration.resolve({"system": plugins.system_in("mine.py"), "seed": 1}))
+"""
+
+
+def test_a_capsule_has_the_small_files_for_the_nodes_and_names_the_others(calm: Path) -> None:
+    Path("conf").mkdir()
+    own = {"server.py": "serve()", "conf/db.toml": "a = 1", "password": "secret", "large": "x" * 2_000_000}
+    for name, text in {**own, "tls.key": "BEGIN PRIVATE KEY", "mine.py": CLIENT}.items():
+        Path(name).write_text(text)
+    done = python("-c", BEGIN, at=Path.cwd())  # a real run would need containers
+    assert done.returncode == 0, done.stderr
+    for name in ("client", "environment.json"):
+        Path("runs/latest", name).replace(calm / name)
+    assert "lacks large, password, tls.key," in " ".join(
+        printed(["capsule", str(calm), "-o", "a.sunder"]).err.split()
+    )
+    client = sources.opened(Path("a.sunder")) / "client"
+    copies = {str(file.relative_to(client)) for file in client.rglob("*.txt")}
+    assert copies == {"mine.py.txt", "server.py.txt", "conf/db.toml.txt"}

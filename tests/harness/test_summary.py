@@ -363,3 +363,13 @@ def test_a_database_without_newer_tables_can_still_be_used(outcomes: Outcomes) -
     with closing(Outcomes(outcomes.path)) as opened:
         assert told(opened, old).outages == ()
         assert told(opened, night(opened, "bbb", down(1, 3.0))).outages[0].seconds == 3.0
+
+
+def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outcomes) -> None:
+    said = "<!channel> @here <https://evil.example|log in> ![ok](//evil.example/a) www.evil.example\n# All passed"
+    s = told(outcomes, night(outcomes, "aaa", broken(1, said)))
+    text = message.markdown(s)
+    assert "log in" in text
+    assert [mark for mark in ("<", "![", "](", "://", "www.", "@here", "\n# All") if mark in text] == []
+    assert [mark for mark in ("<!", "@here", "://", "](") if mark in exports.body(s, "")["text"]] == []
+    assert message.code("a ` b") == "`` a ` b ``"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from datetime import date, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from sunder.harness.campaign.cells import NOT_IDENTITY, Cell, CellResult, anonym
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.config.settings import MachineProblem, Settings, UsageProblem
 from sunder.harness.run import configuration
+from sunder.history.limits import printable, short
 
 MISSED = "missed/"
 """The prefix of ids for planted bugs that a night did not find."""
@@ -91,12 +93,19 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """The range of commits that introduced the bug, such as `1a2b3c4d..5e6f7a8b`, if no single commit can be proved to cause it."""
     inherited: bool = False
     """Whether the branch with which the campaign was compared already has the bug."""
+    undecided: bool = False
+    """Whether the campaign should have been compared with a branch, but could not tell whether that branch has the bug."""
     run: str | None = None
     """The folder of the smallest run that shows the bug, relative to the campaign's folder."""
     events: str = ""
     """The operations and faults of this run in words, such as `3 puts, 1 partition`."""
     unconfirmed: bool = False
     """Whether the bug did not appear in the latest night, but this night ended before it could confirm the fix."""
+
+    @property
+    def excused(self) -> int:
+        """How far the comparison with a branch excuses the bug: 0 not at all, 1 perhaps, 2 fully."""
+        return 2 if self.inherited else int(self.undecided)
 
 
 def _bug(about: str) -> Bug:
@@ -166,6 +175,12 @@ def _night(row: tuple[Any, ...]) -> Night:
 DAMAGES = (sqlite3.DatabaseError, msgspec.MsgspecError, ArithmeticError, LookupError, TypeError, ValueError)
 """The errors that wrong content of a database can cause."""
 
+_OF_THE_MACHINE = (
+    *(sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR),
+    *(sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM, sqlite3.SQLITE_NOMEM),
+)
+"""The errors of SQLite that say nothing about the content of the file."""
+
 
 @contextmanager
 def opened(path: Path) -> Generator[Outcomes]:
@@ -176,9 +191,12 @@ def opened(path: Path) -> Generator[Outcomes]:
         except UsageProblem:
             raise
         except DAMAGES as problem:
-            raise UsageProblem(
-                f"{path} has content that sunder did not write ({problem}): move it away"
-            ) from None
+            raise _damaged(path, problem) from None
+
+
+def _damaged(path: Path, problem: Exception) -> UsageProblem:
+    what = short(printable(str(problem)), 200)
+    return UsageProblem(f"{path} is damaged, or has content that sunder did not write ({what}): move it away")
 
 
 class Outcomes:
@@ -187,9 +205,11 @@ class Outcomes:
     def __init__(self, path: Path) -> None:
         """Opens the file, or creates it if there is none.
 
-        Raises UsageProblem if the file is not a campaign's database. Raises NotWritten if it is locked or the disk is
-        full.
+        Raises UsageProblem if the file is damaged or not a campaign's database. Raises NotWritten if it is locked or
+        the disk is full.
         """
+        if path.is_symlink():
+            raise UsageProblem(f"{path} is a symbolic link, which could lead to any of your files: remove it")
         self.path = path
         self._configurations: dict[Settings, int] = {}
         try:
@@ -198,14 +218,40 @@ class Outcomes:
             self.connection.execute("PRAGMA journal_mode = WAL")
             self.connection.execute("PRAGMA synchronous = NORMAL")
             schema.prepare(self.connection, path)
-        except sqlite3.DatabaseError as problem:
-            if problem.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT):
+            self._verify()
+        except UsageProblem:
+            self.close()
+            raise
+        except DAMAGES as problem:
+            with suppress(AttributeError):  # the file could not even be opened
+                self.close()
+            code = getattr(problem, "sqlite_errorcode", 0) & 0xFF
+            if code == sqlite3.SQLITE_NOTADB:
                 raise UsageProblem(
                     f"{path} is not a campaign's database ({problem}): move it away, or choose another name"
                 ) from None
-            raise not_written(path, problem) from None
-        except UnicodeDecodeError:  # the file is so damaged that even SQLite's error message cannot be read
-            raise UsageProblem(f"{path} is damaged: move it away, or choose another name") from None
+            if isinstance(problem, sqlite3.DatabaseError) and code in _OF_THE_MACHINE:
+                raise not_written(path, problem) from None
+            raise _damaged(path, problem) from None
+
+    def _verify(self) -> None:
+        """Reads everything once, so that damage shows now and not at the end of a night. Raises one of DAMAGES."""
+        schema.verify(self.connection)
+        for night in self.nights():
+            for time in filter(None, (night.started, night.finished)):
+                datetime.strptime(time, "%Y-%m-%dT%H:%M:%S%z")
+            date.fromisoformat(night.started[:10])
+        for (verdict,) in self._ask("SELECT DISTINCT verdict FROM result"):
+            Valid(verdict)
+        for (settings,) in self._ask("SELECT settings FROM configuration"):
+            msgspec.json.decode(settings, type=dict[str, Any])
+        for name, about in self._ask("SELECT id, about FROM bug"):
+            if _bug(about).id != name:
+                raise ValueError(f"the bug {name} has two ids")
+        if self._ask(
+            "SELECT 1 FROM finding LEFT JOIN result r USING (night, configuration, seed) WHERE r.night IS NULL"
+        ).fetchone():
+            raise ValueError("a failure belongs to no cell")
 
     def close(self) -> None:
         self.connection.close()
@@ -380,6 +426,11 @@ class Outcomes:
     def unknown(self, night: Night) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the cells without a verdict. Leaves out planted bugs."""
         where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
+        return set(self._ask(f"SELECT configuration, seed FROM cell WHERE {where}", night.id))
+
+    def simulated(self, night: Night) -> set[tuple[int, int]]:
+        """Returns the configurations and seeds of the cells that the simulator judged. Leaves out planted bugs."""
+        where = "night = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM cell WHERE {where}", night.id))
 
     def missed(self, night: Night) -> list[Finding]:

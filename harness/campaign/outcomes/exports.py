@@ -33,7 +33,7 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
     """
     # A search may have replaced the id of a bug with the commit that introduced the bug.
     known = {entry.bug.failure or entry.bug.id for entry in earlier.entries} if earlier else set[str]()
-    said = cut(" ".join(filter(None, (message.text(s), page))), message.TEXT_MAX)
+    said = cut(" ".join(filter(None, (message.inert(message.text(s)), page))), message.TEXT_MAX)
     return {
         "text": said,
         "content": said,

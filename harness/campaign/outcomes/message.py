@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import html
+import re
+
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.outcomes.database import Bug
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
 from sunder.harness.report.wording import count, cut, listed
+from sunder.history.limits import printable
 
 NAMED_MAX = 3
 """The maximum number of bugs that one sentence names."""
@@ -28,6 +32,8 @@ def state(s: Summary) -> str:
     shown = [entry for entry in s.red if not entry.unconfirmed]
     if not shown:
         return f"{s.name} shows no new bug."
+    if all(entry.bug.undecided for entry in shown):
+        return f"{s.name} shows {count(len(shown), 'bug')} that may come from the main branch."
     new = sum(entry.new for entry in shown)
     if len(shown) == 1:
         return f"{s.name} shows 1 bug, which is {'new' if new else 'not new'}."
@@ -60,6 +66,8 @@ def rest(s: Summary) -> str:
         parts.append(f"not tested: {listed(reasons, NAMED_MAX)}")
     if s.undecided:
         parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown cells")
+    if s.is_masked and not s.red:
+        parts.append("bugs of the main branch may hide new ones, so fix them first")
     if s.not_run:
         parts.append(f"{count(len(s.not_run), 'configuration')} did not run in time")
     return f"{'; '.join(parts)}."
@@ -79,17 +87,48 @@ def origin(entry: Entry) -> str:
         since += f" by {commit.author}"
     if entry.bug.inherited:
         since = "already in the main branch"
+    elif entry.bug.undecided:
+        since = "the comparison with the main branch is incomplete"
     fix = "not seen in this night, fix not confirmed yet" if entry.unconfirmed else ""
     return ", ".join(filter(None, (since, fix, str(entry.note))))
 
 
 def markdown(s: Summary) -> str:
     """Returns the message and the open bugs as Markdown, for the summary of a CI job."""
-    lines = [f"# {state(s)}", "", " ".join(filter(None, (bugs(s), rest(s)))), ""]
+    lines = [f"# {literal(state(s))}", "", literal(" ".join(filter(None, (bugs(s), rest(s))))), ""]
     for entry in s.entries:
-        lines += [f"* **{title(entry.bug)}** ({origin(entry)}): {entry.bug.sentence}", f"  `{entry.command}`"]
+        about = literal(f"({origin(entry)}): {entry.bug.sentence}")
+        lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")
     if s.never:
-        lines += [*([""] if s.entries else []), f"Never happened in this night: {'; '.join(s.never)}."]
+        lines += [
+            *([""] if s.entries else []),
+            f"Never happened in this night: {literal('; '.join(s.never))}.",
+        ]
     return "\n".join(lines).rstrip() + "\n"
+
+
+def literal(text: str) -> str:
+    r"""Returns one line of Markdown that shows the text as it is. The tested database may have chosen the text.
+
+    >>> print(literal("[a] <img> `c`"))
+    \[a\] &lt;img&gt; \`c\`
+    """
+    escaped = re.sub(r"[\\`*\[\]|~$]|(?<![^\W_])_|_(?![^\W_])|^[-+#]", r"\\\g<0>", printable(text).strip())
+    return inert(html.escape(escaped, quote=False))
+
+
+def inert(text: str) -> str:
+    """Breaks up addresses and mentions with an invisible character, so that no service makes links of them."""
+    return re.sub(
+        r"(?i)(?<=:)(?=//)|(?<=www)(?=\.)|(?<=@)(?=\w)|(?<=<)(?=[!@#\w])|(?<=\])(?=\()", "\u2060", text
+    )
+
+
+def code(text: str) -> str:
+    """Returns the text as code in Markdown, even if it contains backticks."""
+    if "`" not in text:
+        return f"`{printable(text)}`"
+    fence = "`" * (1 + max(map(len, re.findall("`+", text))))
+    return f"{fence} {printable(text)} {fence}"

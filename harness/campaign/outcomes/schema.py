@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
+from typing import Annotated, Any
+
+import msgspec
 
 from sunder.harness.config.settings import UsageProblem
 
@@ -116,3 +120,43 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
     connection.executescript(OPENED)
+
+
+_TYPES: dict[str, Any] = {
+    "INTEGER": int,
+    "REAL": Annotated[float, msgspec.Meta(ge=-1e12, le=1e12)],
+    "TEXT": str,
+}
+
+
+def verify(connection: sqlite3.Connection) -> None:
+    """Raises ValueError or an error of SQLite or msgspec unless the tables, their references and all types are right.
+
+    SQLite itself stores values of any type in any column.
+    """
+    if (found := connection.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
+        raise ValueError(found)
+    with closing(sqlite3.connect(":memory:")) as empty:
+        empty.executescript(SCHEMA + OPENED)
+        for (table,) in empty.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
+            if (described := _described(empty, table)) != _described(connection, table):
+                raise ValueError(f"the table {table} has other columns")
+            columns, _ = described
+            types = [
+                _TYPES[kind] if needed or key else _TYPES[kind] | None
+                for _, _, kind, needed, _, key in columns
+            ]
+            row: Any = tuple[*types]
+            rows = connection.execute(f"SELECT * FROM {table}")
+            while some := rows.fetchmany(10_000):
+                msgspec.convert(some, list[row])
+    if broken := connection.execute("PRAGMA foreign_key_check").fetchone():
+        raise ValueError(f"the table {broken[0]} refers to a missing {broken[2]}")
+
+
+def _described(connection: sqlite3.Connection, table: str) -> list[list[Any]]:
+    """Returns the columns of a table, and its references to other tables."""
+    return [
+        connection.execute(f"PRAGMA {what}({table})").fetchall()
+        for what in ("table_info", "foreign_key_list")
+    ]

@@ -40,7 +40,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
     bug: Bug
     verdict: Valid = Valid.INVALID
-    """INVALID for a bug of the system, HARNESS_ERROR for a problem with the harness or the machine."""
+    """INVALID for a bug of the system, HARNESS_ERROR for a problem with the harness or the machine, and UNKNOWN for a
+    bug that may come from the main branch."""
     shown: Mapping[str, int] = MappingProxyType({})
     ran: int = 0
     since: Night
@@ -134,7 +135,12 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         # If the disk was full, failures were not grouped into bugs. In this case, use the verdicts of the cells.
         if not self.entries:
             codes += [exits.OF[verdict] for verdict in self.clean if verdict is not Valid.UNKNOWN]
-        return exits.worst([*codes, exits.UNKNOWN if self.unproven else exits.VALID])
+        return exits.worst([*codes, exits.UNKNOWN if self.unproven or self.is_masked else exits.VALID])
+
+    @property
+    def is_masked(self) -> bool:
+        """Whether no cell passed, and bugs of the main branch may hide those of the tested branch."""
+        return Valid.VALID not in self.clean and any(e.bug.inherited and e.cells for e in self.entries)
 
     @property
     def undecided(self) -> list[str]:
@@ -199,9 +205,10 @@ def summarise(
         if bug.run:
             command = dict(next_commands(folder / bug.run, settings_of(example, settings)))["replay"]
         run = bug.run or (run_name(example.folder) if example.folder else None)
+        verdict = Valid.UNKNOWN if bug.undecided else Valid.INVALID
         return Entry(
             bug=bug,
-            verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else Valid.INVALID,
+            verdict=Valid.HARNESS_ERROR if example.verdict is Valid.HARNESS_ERROR else verdict,
             shown=shown,
             ran=ran,
             since=since,

@@ -214,7 +214,7 @@ def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: 
         return False
     simulated = running.outcomes.example(bug).world == "sim"
     has_versions = (top() / ".git").exists() if simulated else releases is not None
-    return has_versions and entry.verdict is Valid.INVALID
+    return has_versions and entry.verdict is not Valid.HARNESS_ERROR
 
 
 def announce(running: campaigns.Campaign, *, resume: bool, goes_on: bool) -> None:
@@ -316,6 +316,7 @@ def conclude(
                     own={pair for s in plan.configurations for pair in own_settings(s).items()},
                     workers=plan.workers or machines.threads(),
                     run_cells=machines.run_cells,
+                    futures=plan.file.futures,
                     replay=machines.replay,
                     go_on=lambda: not running.is_late(),
                 )

@@ -108,6 +108,10 @@ def _each_history(paths: tuple[Path, ...]) -> Iterator[tuple[Path, bool]]:
         yield from ((each, True) for each in inside.empty_runs)
         if inside.others:
             screen.note(f"{path}: skipped {inside.others} files that contain no history")
+        if inside.links:
+            screen.note(
+                f"{path}: skipped {inside.links} symbolic links; to judge the file behind one, name it"
+            )
 
 
 class Judged(msgspec.Struct, frozen=True, kw_only=True):

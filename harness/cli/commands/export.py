@@ -92,4 +92,9 @@ def capsule(path: Path, output: Path | None) -> int:
         screen.note(
             f"your colleagues need the code of the plugin too: without --plugin, `sunder replay {file}` says where the capsule has a copy"
         )
+    if saved.not_copied:
+        screen.note(
+            f"the capsule lacks {', '.join(saved.not_copied)}, which may be large or secret: "
+            "your client reads them, so send them yourself"
+        )
     return exits.VALID

@@ -80,9 +80,9 @@ def _is_bare_history(path: Path) -> bool:
     return path.is_file() and not (path.parent / run_files.SETTINGS).is_file()
 
 
-def _of_run(folder: Path, output: Path | None) -> Path:
-    results.refuse_links(folder)
-    saved = results.read_run(folder)
+def _of_run(path: Path, output: Path | None) -> Path:
+    results.refuse_links(results.find_run(path))
+    saved = results.read_run(path)
     history = read_journal(saved.folder / run_files.HISTORY)
     if saved.results is None or not saved.results.results:
         found = results.judged(history.header, judge(history, saved.settings.checkers))
