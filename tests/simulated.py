@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from cluster import Cluster
@@ -37,6 +37,22 @@ class Scene(Cluster):
             return self.nodes[name]
 
         super().__init__(SimWorld(names, seed, build))
+
+    def valve(self, node: str) -> Valve:
+        """Returns the network of a node that `with_valve` has made."""
+        return self.nodes[node].runtime.net
+
+    def holders(self, key: str) -> list[str]:
+        """The nodes that have a record of the key."""
+        return sorted(n for n, node in self.nodes.items() if node.replica.load(f"b/{key}".encode()))
+
+    async def reaped(self, key: str, seconds: int = 6, left: Sequence[str] = ()) -> None:
+        """Waits until only the nodes in `left` have a record of the key."""
+
+        async def look() -> list[str]:
+            return self.holders(key)
+
+        await self.until(look, [*left], seconds)
 
     def play(self: S, scene: Callable[[S], Awaitable[None]]) -> dict[str, str]:
         """Starts the nodes, runs the scene and stops the nodes. Returns their logs."""

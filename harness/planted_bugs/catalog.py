@@ -13,8 +13,8 @@ import msgspec
 
 from sunder.harness.planted_bugs.apply import Mutant, Patch
 
-_FILE = re.compile("^--- ", re.MULTILINE)
-_HUNK = re.compile("^@@\n", re.MULTILINE)
+_FILE = re.compile(r"^(?:diff --git .*\nindex .*\n)?--- (?:[ab]/)?", re.MULTILINE)
+_HUNK = re.compile("^@@.*\n", re.MULTILINE)
 
 
 def read(path: Path) -> Mutant:
@@ -25,19 +25,24 @@ def read(path: Path) -> Mutant:
     fields |= {
         "name": path.stem,
         "seen_by": seen_by.split(", ") if seen_by else (),
-        "patches": [*_patches(diff)],
+        "patches": [*patches(diff)],
     }
     return msgspec.convert(fields, Mutant, strict=False)
 
 
-def _patches(diff: str) -> Iterator[Patch]:
+def patches(diff: str) -> Iterator[Patch]:
+    """Reads a diff. It may also be the output of `git diff`, whose line numbers are ignored.
+
+    >>> [*patches("--- a/store/x.py\\n+++ b/store/x.py\\n@@ -1 +1 @@\\n-old\\n+new\\n")]
+    [Patch(file='store/x.py', old='old\\n', new='new\\n')]
+    """
     for of_file in _FILE.split(diff)[1:]:
         file, *hunks = _HUNK.split(of_file)
         for hunk in hunks:
             lines = hunk.splitlines(keepends=True)
             old = "".join(line[1:] or "\n" for line in lines if line[0] != "+")
             new = "".join(line[1:] or "\n" for line in lines if line[0] != "-")
-            yield Patch(file.strip(), old, new)
+            yield Patch(file.split()[0], old, new)
 
 
 MUTANTS: dict[str, Mutant] = {

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import REPEATABLE, Settings, UsageProblem
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageProblem
 from sunder.harness.machine import screen
 from sunder.harness.report import next_steps, results
 from sunder.harness.reproduce import confidence
@@ -22,7 +22,7 @@ TEST = '''\
 
 Found {world} by {title}, seed {seed}{planted}.
 Minimised by `sunder shrink` to {left} of {total} operations and faults in {attempts} executions.
-{rate}"""
+{rate}{patch}"""
 
 from sunder.harness.reproduce.regression import replay
 
@@ -38,6 +38,12 @@ def test_{slug}() -> None:
 RATE = """\
 This failure appears only on real nodes: in {rate}.
 With times={times}, this test misses the bug in about {overlooked:.0%} of its runs.
+"""
+
+PATCH = """
+Keep the bug next to this test, so that CI can show that the test fails with it. Before you commit the fix, run:
+
+    git diff -R -- store workloads > {file}
 """
 
 
@@ -81,6 +87,9 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         slug=next_steps.test_name(source.settings),
         arguments="".join(f", {name}={value!r}" for name, value in arguments.items()),
         rate=reliability,
+        patch=PATCH.format(file=in_docstring(f"{next_steps.REGRESSIONS}/{file.stem}.patch"))
+        if settings.system == BUILT_IN
+        else "",
     )
     try:
         results.write_file(file, text)

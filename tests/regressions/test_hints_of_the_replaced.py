@@ -1,96 +1,36 @@
 """A node that was replaced while it was unreachable delivered its hints later. So a deleted value came back.
 
-Found in the simulator by deletes-membership, seed 5. `sunder shrink` reduced the run from 527 to 8 events.
+A replaced node deletes its hints when the ring is settled. But this node returned during the next change of the ring.
+Now it delivers no hint once it knows that it was replaced (store/hints.py).
 """
 
-from sunder.harness.reproduce.regression import replay
+from __future__ import annotations
 
-SCHEDULE = {
-    "format": "sunder-schedule",
-    "version": 1,
-    "name": "deletes-membership",
-    "world": "sim",
-    "system": "dynamo",
-    "workload": "deletes",
-    "seed": 5,
-    "nodes": ["n1", "n2", "n3", "n4", "n5", "n6", "n7"],
-    "concurrency": 10,
-    "config": {
-        "workload": "deletes",
-        "nemesis": ["membership", "partition", "kill"],
-        "spares": 2,
-        "time": "10s",
-        "nemesis_interval": "2s",
-        "rate": 50.0,
-        "keys": 30,
-        "seed": 5,
-        "options": {"reap_after": "0.3s"},
-        "combination": "deletes-membership",
-    },
-    "ops": [
-        {"time": 755484219, "thread": 0, "f": "put", "key": "k10", "value": 35, "order": 137},
-        {"time": 798503317, "thread": 0, "f": "put", "key": "k27", "value": 39, "order": 150},
-        {"time": 2614607715, "thread": 6, "f": "remove", "key": "k27", "value": 134, "order": 564},
-    ],
-    "faults": [
-        {
-            "time": 788503317,
-            "fault": {
-                "fault": "partition",
-                "shape": "isolate",
-                "blocked": [
-                    ["n1", "n2"],
-                    ["n2", "n1"],
-                    ["n2", "n3"],
-                    ["n2", "n4"],
-                    ["n2", "n5"],
-                    ["n2", "n6"],
-                    ["n2", "n7"],
-                    ["n3", "n2"],
-                    ["n4", "n2"],
-                    ["n5", "n2"],
-                    ["n6", "n2"],
-                    ["n7", "n2"],
-                ],
-                "mode": "drop",
-            },
-            "order": 141,
-        },
-        {"time": 1000000000, "fault": {"fault": "replace", "dead": "n1", "node": "n6"}, "order": 184},
-        {
-            "time": 2467155631,
-            "fault": {
-                "fault": "partition",
-                "shape": "isolate",
-                "blocked": [
-                    ["n1", "n2"],
-                    ["n1", "n3"],
-                    ["n1", "n4"],
-                    ["n1", "n5"],
-                    ["n1", "n6"],
-                    ["n1", "n7"],
-                    ["n2", "n1"],
-                    ["n3", "n1"],
-                    ["n4", "n1"],
-                    ["n5", "n1"],
-                    ["n6", "n1"],
-                    ["n7", "n1"],
-                ],
-                "mode": "drop",
-            },
-            "order": 510,
-        },
-        {"time": 3719671818, "fault": {"fault": "leave", "node": "n6"}, "order": 815},
-        {"time": 3973001952, "fault": {"fault": "kill", "nodes": ["n4"]}, "order": 855},
-    ],
-    "end": 9040488987,
-    "keys": ["k27"],
-}
+from ringed import ALL, MEMBERS, SECOND, Ringed, play
+from scenes import scene
+from simulated import with_valve
+
+from sunder.nemeses.fault import Kill, Restart
+from sunder.store.messages import RingProgress
 
 
-def test_a_replaced_node_delivers_no_hints() -> None:
-    result = replay(SCHEDULE)
-    assert not result.ineffective, (
-        "a fault had no effect, so this test proves nothing: shrink the failure again"
-    )
-    assert not result.failures, result.sentence
+@scene(play, make=with_valve, reap_after_ms=300, reap_interval_ms=300)
+async def test_a_replaced_node_delivers_no_hints(c: Ringed) -> None:
+    away, writer, third = homes = await c.homes("k")
+    holder, other = (node for node in MEMBERS if node not in homes)
+    await c.world.inject(Kill((away, other)))
+    assert (await c.ask(writer, "PUT", "/kv/b/k", b"v")).status == 204
+    await c.world.sleep(SECOND)
+    assert [hint["target"] for hint in await c.hints(holder)] == [away]
+    await c.world.inject(Kill((holder,)))
+    await c.world.inject(Restart((away, other)))
+    assert await c.change(away, "replace", dead=holder, name="n6") == 202
+    await c.settled(4, tuple(sorted({*MEMBERS, "n6"} - {holder})), *(n for n in ALL if n != holder))
+    await c.delete(writer, "k")
+    await c.reaped("k")
+    c.valve(third).keeps = lambda _dst, message: isinstance(message, RingProgress)  # the join cannot end
+    assert await c.change(third, "join", name="n7") == 202
+    await c.world.inject(Restart((holder,)))
+    await c.world.sleep(10 * SECOND)
+    assert (await c.ring(holder))["phase"] != "settled"
+    assert c.holders("k") == []

@@ -6,33 +6,38 @@ replica kept the deleted value forever. Now reads stay open until their repairs 
 
 from __future__ import annotations
 
-import pytest
+from cluster import SECOND
+from scenes import scene
+from simulated import Scene, play, with_valve
 
-from sunder.checkers.verdict import Valid
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
+from sunder.store.messages import Write
+
+ONLY_READ_REPAIR = {"read_repair": "async", "anti_entropy": False, "hinted_handoff": False, "sloppy": False}
 
 
-@pytest.mark.parametrize("seed", [4, 6, 12])
-def test_read_repair_works_while_tombstones_are_removed(seed: int) -> None:
-    asked = {
-        "workload": "deletes",
-        "nemesis": "stop",
-        "options": {
-            "n": 2,
-            "r": 1,
-            "w": 1,
-            "read_repair": "async",
-            "anti_entropy": False,
-            "hinted_handoff": False,
-            "sloppy": False,
-            "reap_after": "300ms",
-        },
-        "keys": 3,
-        "rate": 300,
-        "swarm": True,
-        "time": "3s",
-        "nemesis_interval": "700ms",
-    }
-    outcome = runner.run(resolve({**asked, "seed": seed}))
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+@scene(
+    play,
+    make=with_valve,
+    reap_after_ms=1_000,
+    reap_interval_ms=500,
+    replica_timeout_ms=20_000,
+    request_timeout_ms=20_000,
+    **ONLY_READ_REPAIR,
+)
+async def test_read_repair_works_while_tombstones_are_removed(c: Scene) -> None:
+    ring = c.nodes["n1"].ring
+    neighbour = next(f"j{i}" for i in range(10_000) if ring.range_of(b"b/j%d" % i) == ring.range_of(b"b/k"))
+    reader, other, behind = await c.homes("k")
+    valve = c.valve(reader)
+    valve.keeps = lambda dst, message: isinstance(message, Write) and dst == behind
+    assert (await c.ask(reader, "PUT", "/kv/b/k", b"v")).status == 204
+    valve.kept.clear()
+    await c.world.sleep(21 * SECOND)  # until the write has given up, because it would keep the key open
+    assert (await c.ask(reader, "GET", "/kv/b/k?r=3")).values == [b"v"]
+    await c.ask(other, "PUT", f"/kv/b/{neighbour}", b"v")
+    await c.delete(other, neighbour)
+    await c.reaped(neighbour)
+    assert valve.let_go() == 1
+    await c.world.sleep(SECOND)
+    assert c.nodes[behind].metrics.stale_writes_refused == 1
+    assert await c.held(behind, "k") == [b"v"]

@@ -7,7 +7,7 @@ from typing import Any
 
 from cluster import SECOND
 from scenes import scene
-from simulated import NODES, Scene, Valve, Which, with_valve
+from simulated import NODES, Scene, Which, with_valve
 
 from sunder.nemeses.fault import Kill, Restart
 from sunder.store import messages
@@ -15,19 +15,6 @@ from sunder.store.messages import Read, ReadDone, Reap, ReapAnswer, ReapAsk, Wri
 
 
 class Races(Scene):
-    def valve(self, node: str) -> Valve:
-        return self.nodes[node].runtime.net
-
-    def holders(self, key: str) -> list[str]:
-        """The nodes that have a record of the key."""
-        return sorted(n for n, node in self.nodes.items() if node.replica.load(f"b/{key}".encode()))
-
-    async def reaped(self, key: str, seconds: int = 6) -> None:
-        async def look() -> list[str]:
-            return self.holders(key)
-
-        await self.until(look, [], seconds)
-
     def refused(self, *nodes: str) -> int:
         return sum(self.nodes[node].metrics.stale_writes_refused for node in nodes)
 
