@@ -56,7 +56,7 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
     sent = next((v.evidence.get("sent") for v in verdicts if v.checker == "availability"), None)
     rate = history.header.config.get("rate")
     try:
-        seconds = duration_seconds(history.header.config.get("time"))
+        seconds = duration_seconds(str(history.header.config.get("time")))
     except ValueError:
         return ""
     if not (isinstance(sent, int) and isinstance(rate, int | float) and seconds and "heal" in history.phases):

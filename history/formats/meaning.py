@@ -427,8 +427,9 @@ def _says_more(answer: Any, request: Any, asked: Op, keyed: bool) -> bool:
         return False
     if keyed and is_pair(answer):
         answer = answer[1]
-    sent = asked.value if isinstance(asked.value, list) else [asked.value]
-    return not isinstance(answer, str | bool | None) and answer != asked.value and answer not in sent
+    value: Any = asked.value
+    sent = [value, *(cast("list[Any]", value) if isinstance(value, list) else ())]
+    return not isinstance(answer, str | bool | None) and answer not in sent
 
 
 def _refuses(value: Any, keyed: bool) -> bool:
