@@ -175,8 +175,8 @@ def group_alike(
             for finding in members
             for bug in shown[finding.cell]
             # If the search found no commit for this fingerprint, its failures cannot belong to a bug whose commit is
-            # known. Nor can they belong to a bug of the main branch, unless they occur on the main branch too.
-            if (not was_searched or known[bug].commit is None) and known[bug].excused <= described.excused
+            # known. And failures that the main branch has never share a bug with those that it lacks.
+            if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]

@@ -18,7 +18,9 @@ def unproved(
     for each in obligations:
         if each.status in (Status.OPEN, Status.WAIVED):
             alike.setdefault((each.status, each.text), []).append(each.name)
-    for (status, text), names in sorted(alike.items(), key=lambda item: (item[0][0], item[0][1] not in headline)):
+    for (status, text), names in sorted(
+        alike.items(), key=lambda item: (item[0][0], item[0][1] not in headline)
+    ):
         if text not in headline:
             yield status, f"{', '.join(names)}: {text}"
         elif others := [name for name in names if f" {name}: " not in headline]:

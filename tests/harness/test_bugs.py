@@ -689,6 +689,22 @@ def test_a_failure_without_a_shrunk_run_is_compared_by_its_cells(
     assert nights.run(*[(LOST, DIVERGED)] * cells, (), since=main, run_cells=run_cells).exit_code == code
 
 
+def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_cells(
+    repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
+    showing = small_runs.showing
+    monkeypatch.setattr(
+        small_runs, "showing", lambda cell: {LOST: showing(cell)[LOST]} if showing(cell) else {}
+    )
+    run_cells = cells_that_fail(lambda tree, _: (LOST,) * (tree / "lost_writes-lost").exists())
+    found = nights.run(*[(DIVERGED, LOST)] * 6, since=main, run_cells=run_cells)
+    assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [
+        (DIVERGED, False),
+        (LOST, True),
+    ]
+
+
 def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
     repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
 ) -> None:
