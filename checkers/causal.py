@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers import written
 from sunder.checkers.transactions import transaction
 from sunder.checkers.transactions.isolation import Transactions
@@ -33,13 +34,17 @@ class Causal:
     name = "causal"
 
     def check(self, history: History) -> Verdict:
-        verdict = Transactions().check(_as_transactions(history))
-        undecided = verdict.reason if verdict.valid is Valid.UNKNOWN else ""
-        if not any(op.type == "ok" and op.value for op in history.select("get", "cas")):
-            undecided = undecided or "no read returned a value"
-        return conclude(
-            history, self, [*_impossible(history), *verdict.anomalies], undecided, evidence=verdict.evidence
-        )
+        found, undecided, evidence = judge_as_transactions(history, "causal")
+        return conclude(history, self, found, undecided, evidence=evidence)
+
+
+def judge_as_transactions(history: History, level: str) -> tuple[list[Anomaly], str, dict[str, Any]]:
+    """Judges registers at an isolation level. Returns the anomalies, why the history proves nothing, and the evidence."""
+    verdict = Transactions().check(_as_transactions(history, level))
+    undecided = verdict.reason if verdict.valid is Valid.UNKNOWN else ""
+    if not any(op.type == "ok" and op.value for op in history.select("get", "cas")):
+        undecided = undecided or "no read returned a value"
+    return [*_impossible(history), *verdict.anomalies], undecided, verdict.evidence
 
 
 def _impossible(history: History) -> Iterator[Anomaly]:
@@ -56,28 +61,29 @@ def _impossible(history: History) -> Iterator[Anomaly]:
             yield impossible_value(op, op.key, found[0], write)
 
 
-def _as_transactions(history: History) -> History:
+def _as_transactions(history: History, level: str) -> History:
     """Returns a copy of the history in which each operation on a register is a transaction. Events keep their indexes."""
     events = list(history.events)
-    last = {op.process: op.index for op in history.client}
+    session = history.once(sessions_of)
+    last = {session(op): op.index for op in history.client}
     for op, asked, answer in _steps(history):
         # An unanswered write may take effect after the client's next operations, so it gets a separate session.
-        late = op.type == "info" and last[op.process] != op.index
-        process = f"{op.process} (event {op.index})" if late else op.process
+        late = op.type == "info" and last[session(op)] != op.index
+        process = f"{op.process} (event {op.index})" if late else session(op)
         for event in filter(None, (op.invoke, op.complete)):
             steps = answer if event.type == "ok" else asked
             events[event.index] = msgspec.structs.replace(
                 event, process=process, f=transaction.F, key=None, value=steps
             )
-    level = {Transactions.name: {"level": "causal", "timed": False}}
-    return History(msgspec.structs.replace(history.header, guarantees=level), events)
+    guarantees = {Transactions.name: {"level": level, "timed": False, "durable": False}}
+    return History(msgspec.structs.replace(history.header, guarantees=guarantees), events)
 
 
 def _steps(history: History) -> Iterator[tuple[Operation, Steps, Steps]]:
     """Yields each operation with the steps that the client requested, and the steps that the answer shows."""
-    deletes = history.by_key("delete")
+    deletes, session = history.by_key("delete"), history.once(sessions_of)
     wrote: dict[tuple[Any, Any], Operation] = {}
-    """The last successful write of each process to each key."""
+    """The last successful write of each session to each key."""
 
     def read(op: Operation, found: Any) -> Steps:
         """Returns a list with the step for a read that returned `found`. The list is empty if it is unclear which
@@ -85,9 +91,9 @@ def _steps(history: History) -> Iterator[tuple[Operation, Steps, Steps]]:
         if found is not None:
             return [["r", op.key, found]]
         removed = [d for d in deletes.get(op.key, ()) if d.possible and d.index < op.end]
-        if any(d.process != op.process or d.type != "ok" for d in removed):
+        if any(session(d) != session(op) or d.type != "ok" for d in removed):
             return []
-        own = wrote.get((op.process, op.key))
+        own = wrote.get((session(op), op.key))
         if removed and own is None:
             return []  # the delete itself was still running
         if removed and own is not None and own.f == "delete":
@@ -98,7 +104,7 @@ def _steps(history: History) -> Iterator[tuple[Operation, Steps, Steps]]:
         key, value = op.key, op.invoke.value
         if op.f == "append" or op.invoke.meta.get("ttl_seconds"):
             raise Undecidable(f"key {key} has appends or values that expire (event {op.index})")
-        if op.invoke.meta.get("context"):
+        if op.invoke.meta.get("context") and (op.f == "put" or not history.once(is_plain)):
             raise Undecidable(
                 f"key {key} can hold several values at once (event {op.index}); use the checker `sessions` for such keys"
             )
@@ -116,7 +122,7 @@ def _steps(history: History) -> Iterator[tuple[Operation, Steps, Steps]]:
             case _:
                 yield op, [["w", key, value]], [["w", key, value]]
         if op.type == "ok" and op.f != "get":
-            wrote[op.process, key] = op
+            wrote[session(op), key] = op
 
 
 def _nothing(delete: Operation) -> str:

@@ -25,7 +25,7 @@ from sunder.checkers.search import Call, Object, Result, shrink
 from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Step, anomaly
 from sunder.history.history import NEVER, Operation
 
-READS = ("read", "balances")
+READS = ("get", "read", "balances")
 
 STATES_MAX = 20_000
 """The maximum number of states to visit for one object, in addition to one state for each call."""
@@ -42,6 +42,8 @@ class Judgement(NamedTuple):
     anomaly: Anomaly | None = None
     not_judged: str = ""
     """What was not judged, or "" if everything was."""
+    gave_up: bool = False
+    """Whether the search ended before it had judged the promised level."""
 
 
 def not_judged_unless_linearizable(what: str) -> str:
@@ -53,7 +55,7 @@ def judge_order(of: Object, level: Consistency, what: str) -> Judgement:
     if level == "eventual":
         return Judgement(not_judged=not_judged_unless_linearizable(f"stale reads of {what}"))
     if len(of.calls) > CALLS_MAX:
-        return Judgement(not_judged=f"the order of the operations on {what}, because there are too many")
+        return Judgement(None, f"the order of the operations on {what}, because there are too many", True)
     found = search_order(of, STATES_MAX, level="linearizable")
     if not found.exhausted and found.impossible is None:
         return Judgement()
@@ -64,7 +66,7 @@ def judge_order(of: Object, level: Consistency, what: str) -> Judgement:
         return Judgement(_explained(found.impossible, calls, level))
     if found.exhausted:
         return Judgement(
-            not_judged=f"the order of the operations on {what}, because too many orders are possible"
+            None, f"the order of the operations on {what}, because too many orders are possible", True
         )
     return Judgement(not_judged=not_judged_unless_linearizable(f"stale reads of {what}"))
 

@@ -12,19 +12,23 @@ The guarantee has these options:
 - `comes_to_rest` requires that anti-entropy stops sending keys after the last write.
 - `digests_seconds` requires that the digests of all nodes agree at least once during a recovery that lasts at least
   this many seconds.
+- `seconds_max` limits the time from the last heal until all replicas agree (checkers/agreement.py).
 """
 
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, cast
 
 import msgspec
 
+from sunder.checkers.agreement import Measured, measure, rounds
 from sunder.checkers.faults import evidence, seen_after
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.observations import Stage, homes, stage
 from sunder.checkers.supersession import Expiry, Graph, supersession_graphs
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, promised
 from sunder.history.history import History, Operation
+from sunder.history.op import READER
 
 AGREED_AT = {
     "full-read": ("read", "after all home replicas were read"),
@@ -51,14 +55,15 @@ class ConvergenceCounts(msgspec.Struct):
 
 class Convergence:
     name = "convergence"
-    rank = ("hint-lost", "undelivered", "diverged", "ring-unsettled", "digests-differ", "restless")
+    rank = ("hint-lost", "undelivered", "diverged", "ring-unsettled", "digests-differ", "slow", "restless")
 
     def check(self, history: History) -> Verdict:
         promise = guarantee_of(history, self.name, ConvergenceGuarantee)
         after = promise.after
         counts = ConvergenceCounts()
-        if after == "replication" or history.observed("answer"):
-            return _compare_answers(history, counts)
+        measured = measure(history, promise.seconds_max)
+        if after == "replication" or history.observed("answer") or history.observed("agreement"):
+            return _compare_answers(history, counts, measured)
         doubts: list[str] = []
         undecided: list[str] = []
         diverged = _diverged_keys(history, after, counts, doubts)
@@ -73,55 +78,109 @@ class Convergence:
             undecided.append("no node was observed after the heal")
         if promise.one_ring:
             found += _unsettled_ring(history)
-        if promise.digests_seconds is not None:
-            found += _different_digests(history, promise.digests_seconds)
+        waits = [seconds for seconds in (promise.digests_seconds, promise.seconds_max) if seconds is not None]
+        if waits and measured is not None and measured.agreement.seconds is None:
+            found += _different_digests(measured, min(waits), undecided)
+        elif promise.seconds_max is not None:
+            found += _too_slow(measured, undecided)
         if promise.comes_to_rest:
             found += _endless_anti_entropy(history)
-        return conclude(history, self, found, undecided, counts=counts)
+        return conclude(history, self, found, undecided, counts=counts, evidence=_evidence(measured))
 
 
-def _compare_answers(history: History, counts: ConvergenceCounts) -> Verdict:
-    """Compares the nodes' answers to the final reads, which ask each node for every key."""
+def _evidence(measured: Measured | None) -> dict[str, Any]:
+    return {} if measured is None else {"agreement": msgspec.to_builtins(measured.agreement)}
+
+
+def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
+    """Returns an anomaly if replicas still differed after the time limit."""
+    if measured is None:
+        undecided.append("the replicas were not compared after the heal, so their convergence time is unknown")
+        return []
+    time, look = measured.agreement, measured.last_difference
+    limit = time.limit_seconds
+    if limit is None or (time.seconds is not None and time.seconds <= limit):
+        return []
+    agreed = "were never seen to agree" if time.seconds is None else f"agreed only after {time.seconds:.1f} s"
+    if look is None or time.differed_seconds <= limit:
+        undecided.append(
+            f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
+            "they answered too slowly or too late; raise the limit, or use fewer keys"
+        )
+        return []
+    sentence = (
+        f"Slow convergence: the replicas must agree within {limit:g} s of the last heal, but {agreed}; "
+        f"after {time.differed_seconds:.1f} s, {look.what}"
+    )
+    return [anomaly("slow", None, sentence, [(op, "the last difference") for op in look.proof])]
+
+
+def _compare_answers(history: History, counts: ConvergenceCounts, measured: Measured | None) -> Verdict:
+    """Judges the comparison of all nodes' answers after the heal (harness/run/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
     for look in history.observed("answer"):
         keys.setdefault(look.key, []).append(look)
-    found: list[Anomaly] = []
-    for key, (first, *others) in keys.items():
-        counts.keys += bool(others)
-        other = next((look for look in others if look.value != first.value), None)
-        if other is None:
-            continue
-        counts.keys_diverged += 1
-        said = _only_one_returned(first, other) + _only_one_returned(other, first)
-        seconds = (other.invoke.time - _healed_ns(history, other.index)) / 1e9
-        sentence = (
-            f"Diverged replicas: {first.node} and {other.node} still return different data for {key}, {seconds:.1f} s "
-            f"after the heal: {'; '.join(said) or 'the same values in another order'}"
-        )
-        steps: list[Step] = [(look, f"what {look.node} returned at the end") for look in (first, other)]
-        found.append(anomaly("diverged", key, sentence, steps))
+    found = [each for key, looks in keys.items() if (each := _different_answers(history, key, looks))]
+    counts.keys, counts.keys_diverged = sum(len(looks) > 1 for looks in keys.values()), len(found)
+    no_data = all(look.value in (None, [], {}) for looks in keys.values() for look in looks)
+    for _, last in rounds(history)[-1:]:  # such a history contains only the answers that differ
+        counts.keys, no_data = last.keys if len(last.nodes) > 1 else 0, last.empty
     refused = {
         o.node: o.complete.error or "no answer"
         for o in history.harness_operations
         if o.f == "answer" and o.type == "fail" and o.complete is not None
     }
-    compared = counts.keys or len(history.header.nodes) == 1
-    no_data = all(look.value in (None, [], {}) for looks in keys.values() for look in looks)
-    undecided = (
-        "" if compared else "fewer than two nodes answered reads at the end, so no replicas were compared"
-    )
+    undecided: list[str] = []
+    if not counts.keys and len(history.header.nodes) != 1:
+        undecided.append("fewer than two nodes answered reads at the end, so no replicas were compared")
+    elif measured is not None and not found:
+        found += _too_slow(measured, undecided)
+        if measured.agreement.seconds is None and not (found or undecided):
+            look = measured.last_difference
+            undecided.append(f"the replicas were never seen to agree{f': {look.what}' if look else ''}")
+    # A node that refuses all reads may be a standby. But if its clients relied on it, its data matters.
+    if refused and (relied := sorted(_used_at_the_end(history) & refused.keys())):
+        undecided.append(f"{', '.join(relied)} had served reads, but did not answer them after the heal")
+    differ = f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end"
+    remedy = "if they must agree, promise `converges`, or set `replicas_agree`"
     not_judged = [
+        f"{differ}; {remedy}" if counts.keys_diverged and not promised(history, Convergence.name) else "",
         "whether replicas agree about data, because all keys were empty at the end" if no_data else "",
         *(f"the data of {node}, which did not answer all reads ({error})" for node, error in refused.items()),
     ]
-    return conclude(history, Convergence(), found, undecided, counts=counts, not_judged=not_judged)
+    return conclude(
+        history, Convergence(), found, undecided, counts=counts, evidence=_evidence(measured), not_judged=not_judged
+    )
+
+
+def _used_at_the_end(history: History) -> set[str]:
+    """Returns the nodes that have served reads of clients, unless these clients follow the leader."""
+    if not any(str(op.process).startswith(f"{READER}-") for op in history.client):
+        return set()
+    return {op.node for op in history.select("get", "read") if op.type == "ok" and op.node}
+
+
+def _different_answers(history: History, key: Any, looks: Sequence[Operation]) -> Anomaly | None:
+    """Describes nodes that return different data for a key. Names first the node with the rarest answer."""
+    odd, *others = sorted(looks, key=lambda look: sum(other.value == look.value for other in looks))
+    usual = next((look for look in reversed(others) if look.value != odd.value), None)
+    if usual is None:
+        return None
+    same = [str(look.node) for look in looks if look.value == usual.value]
+    said = _only_one_returned(odd, usual) + _only_one_returned(usual, odd)
+    seconds = (odd.invoke.time - _healed_ns(history, odd.index)) / 1e9
+    sentence = (
+        f"Diverged replicas: {odd.node} still returns other data for {key} than {', '.join(same)}, {seconds:.1f} s "
+        f"after the heal: {'; '.join(said) or 'the same values in another order'}"
+    )
+    return anomaly("diverged", key, sentence, [(o, f"what {o.node} returned at the end") for o in (odd, usual)])
 
 
 def _only_one_returned(one: Operation, other: Operation) -> list[str]:
-    """Names the values that only the first of the two nodes returned."""
+    """Names the values that the first of the two nodes returned, and the second did not."""
     there = set(_values(other))
     only = [value for value in _values(one) if value not in there]
-    return [f"only {one.node} returned {ids(only)}"] if only else []
+    return [f"{one.node} returned {ids(only)}"] if only else []
 
 
 def _values(answer: Operation) -> list[str]:
@@ -133,13 +192,13 @@ def _values(answer: Operation) -> list[str]:
 
 
 def _diverged_keys(
-    history: History, promised: str, counts: ConvergenceCounts, undecided: list[str]
+    history: History, mechanism: str, counts: ConvergenceCounts, undecided: list[str]
 ) -> list[Anomaly]:
     """Finds keys whose home replicas differ although they must agree.
 
     Keys with a pending hint are undecided, since the hint may still make their replicas agree.
     """
-    name, since = AGREED_AT.get(promised, ("read", "after recovery"))
+    name, since = AGREED_AT.get(mechanism, ("read", "after recovery"))
     when = "after the heal" if name == "quiet" else "after the final reads"
     after, at_home = stage(history, name), homes(history)
     graphs, expiry = supersession_graphs(history), history.once(Expiry)
@@ -163,11 +222,11 @@ def _diverged_keys(
         if len(set(held.values())) <= 1:
             continue
         counts.keys_diverged += 1
-        if promised == "handoff" and graph is not None and graph.truncated:
+        if mechanism == "handoff" and graph is not None and graph.truncated:
             continue  # the key's vector clock lost entries, so even correct replicas may differ for a while
         if key in pending:
             undecided.append(f"the home replicas of {key} differ, but a hint for it is still pending")
-        elif promised == "full-read" and graph is not None and graph.final_tried and graph.final is None:
+        elif mechanism == "full-read" and graph is not None and graph.final_tried and graph.final is None:
             undecided.append(
                 f"the home replicas of {key} differ, but the final reads that should repair them failed"
             )
@@ -191,32 +250,18 @@ def _unsettled_ring(history: History) -> list[Anomaly]:
     return [anomaly("ring-unsettled", None, sentence, [(last, "all nodes were running and connected")])]
 
 
-def _different_digests(history: History, seconds: float) -> list[Anomaly]:
-    """Returns an anomaly if the nodes' digests never agreed during a recovery of at least `seconds`."""
-    begin, end = history.phases.get("recovery"), history.phases.get("final")
-    if begin is None or end is None:
+def _different_digests(measured: Measured, seconds: float, undecided: list[str]) -> list[Anomaly]:
+    """Judges a recovery during which the nodes' digests never agreed. They had `seconds` to do so."""
+    time, look = measured.agreement, measured.last_difference
+    assert look is not None, measured
+    if time.differed_seconds < seconds:
+        undecided.append(
+            f"the recovery ended after {time.watched_seconds:.1f} s, when {look.what}; "
+            f"to find out whether they ever agree, raise --recovery-time above {seconds:g}s"
+        )
         return []
-    waited_ns = history.events[end].time - history.events[begin].time
-    looks = [o for o in history.observed("digest") if o.node is not None]
-    last: dict[str | None, Operation] = {}
-    different: tuple[str, Operation, Operation] | None = None
-    for look in looks if waited_ns >= seconds * 1e9 else ():
-        if begin < look.index < end:
-            last[look.node] = look
-            first: dict[str, Operation] = {}
-            pairs = ((span, first.setdefault(span, o), o) for o in last.values() for span in o.value)
-            different = next(((span, a, b) for span, a, b in pairs if a.value[span] != b.value[span]), None)
-            if different is None and len(last) == len({o.node for o in looks}):
-                return []
-    if different is None:
-        return []
-    span, a, b = different
-    sentence = (
-        f"Different digests: {a.node} and {b.node} still report different digests of the token range {span}, "
-        f"{waited_ns / 1e9:.1f} s after the heal"
-    )
-    steps: list[Step] = [(o, f"{o.node} reports the digest {o.value[span]}") for o in (a, b)]
-    return [anomaly("digests-differ", None, sentence, steps)]
+    sentence = f"Different digests: {look.what}, {time.differed_seconds:.1f} s after the heal"
+    return [anomaly("digests-differ", None, sentence, [(o, f"the digests of {o.node}") for o in look.proof])]
 
 
 def _endless_anti_entropy(history: History) -> list[Anomaly]:

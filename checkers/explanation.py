@@ -114,6 +114,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
         case "exchanged":
             return f"{answer}"
+        case "agreement":
+            return f"{answer['differing']} of {answer['keys']} keys differ"
         case "promise":
             return "; ".join(f"{node}: {held}" for node, held in answer["stored"].items()) or answer["why"]
         case "dequeue" | "drain" | "generate" | "poll" | "balances" | "answer":

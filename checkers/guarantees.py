@@ -16,7 +16,12 @@ T = TypeVar("T")
 
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
-Losses = Literal["causal", "lww", "lww-skewed"]
+Losses = Literal["causal", "lww", "lww-skewed", "register", "register-causal", "register-unordered"]
+"""What may replace a write (docs/checkers.md). The last three are for plain registers (checkers/overwrites.py)."""
+
+SessionKind = Literal["read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads"]
+
+SESSION_KINDS: tuple[SessionKind, ...] = get_args(SessionKind)
 
 Consistency = Literal["eventual", "serializable", "sequential", "ordered-sequential", "linearizable"]
 """The consistency levels of sets, counters, banks and ids, weaker ones first (checkers/consistency.py)."""
@@ -36,6 +41,8 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     one_ring: bool = False
     comes_to_rest: bool = False
     digests_seconds: float | None = None
+    seconds_max: Annotated[float, msgspec.Meta(gt=0)] | None = None
+    """The maximum time from the last heal until all replicas agree."""
 
 
 class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -109,6 +116,8 @@ class SessionGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     regular: bool = False
     """Whether a read must show everything that any client wrote or read before. If false, it must show at least what
     its own session wrote or read before."""
+    kinds: tuple[SessionKind, ...] = SESSION_KINDS
+    """The session guarantees that the system gives."""
 
     def reach(self, op: Operation) -> int:
         """Returns the number of home replicas that certainly took part in an operation."""
@@ -165,7 +174,7 @@ class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 TERMS: dict[str, Any] = {
-    "lost_writes": Losses,
+    "lost_writes": bool | Losses,
     "siblings": bool,
     "resurrection": bool,
     "convergence": bool | ConvergenceGuarantee,
@@ -173,6 +182,7 @@ TERMS: dict[str, Any] = {
     "durability": bool | DurabilityGuarantee,
     "linearizability": bool | RegisterGuarantee,
     "causal": bool,
+    "sequential": bool | Literal["ordered-sequential"],
     "counter": bool | CounterGuarantee,
     "set_full": bool | SetGuarantee,
     "transactions": bool | Literal[*LEVELS] | Isolation,
@@ -194,7 +204,9 @@ TERMS: dict[str, Any] = {
 ALSO_READ: dict[str, tuple[str, ...]] = {
     "resurrection": ("lost_writes", "convergence"),
     "convergence": ("lost_writes",),
-    "lost_writes": ("convergence",),
+    "lost_writes": ("convergence", "linearizability"),
+    "sessions": ("lost_writes", "linearizability"),
+    "sequential": ("linearizability",),
     "bank": ("transactions",),
 }
 """Maps a checker to the other checkers whose guarantees it also reads. For example, `convergence` reads the guarantee

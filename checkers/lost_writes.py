@@ -3,17 +3,23 @@
 At the end, the value of each acknowledged write must still be there, unless it was replaced or deleted.
 
 The final reads and the last observation of each replica show which values are left. If every home replica was
-observed after the last read, only the observations count.
+observed after the last read, only the observations count. A write is lost only if no node shows it, so stale reads are
+allowed.
+
+What may replace a write depends on the store. If it keeps siblings, only a write that names it in its context may
+(checkers/supersession.py). In a plain register, every write may, unless it is certainly older (checkers/overwrites.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.observations import STAGES, Stage, homes, silent_hint_holders, stage
+from sunder.checkers.overwrites import UNORDERED, Overwrites, found as value_found, is_plain, order_of, registers_of, write_text
+from sunder.checkers.registers import written
 from sunder.checkers.supersession import Expiry, Graph, Reply, supersession_graphs
 from sunder.checkers.verdict import (
     Anomaly,
@@ -24,8 +30,10 @@ from sunder.checkers.verdict import (
     capped,
     conclude,
     impossible_value,
+    value_text,
 )
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import BUILT_IN, READER
 
 
 class LossCounts(msgspec.Struct):
@@ -37,12 +45,21 @@ class LossCounts(msgspec.Struct):
     """The number of lost writes that are newer than all writes that survived. Only used with last-write-wins."""
 
 
+class RegisterLossCounts(LossCounts):
+    """Statistics about plain registers."""
+
+    keys_judged: int = 0
+    """The number of keys with an acknowledged write and a final read. Only the last writes of a key can be missed."""
+
+
 class LostWrites:
     name = "lost_writes"
-    rank = ("phantom", "failed-but-visible", "vanished", "rolled-back", "clobbered", "clobbered-in-order")
+    rank = ("phantom", "failed-but-visible", "vanished", "rolled-back", "clobbered", "clobbered-in-order", "siblings")
 
     def check(self, history: History) -> Verdict:
-        mode = history.header.guarantees.get(self.name) or "causal"
+        if history.once(is_plain):
+            return self._check_registers(history)
+        mode = history.once(order_of)
         state, expiry = _FinalState(history), history.once(Expiry)
         counts, found = LossCounts(), Findings(self.rank)
         missing: list[Any] = []
@@ -56,7 +73,7 @@ class LostWrites:
                 counts.clobbered_in_order += len(lost)
             if not lost or mode == "lww-skewed":
                 continue
-            if doubt := state.doubt(graph.key, read=bool(graph.final)):
+            if doubt := state.doubt(graph.key, [reply.op for reply in graph.finals]):
                 undecided.append(f"key {graph.key}: {doubt}")
                 continue
             counts.lost_total += len(lost)
@@ -66,6 +83,70 @@ class LostWrites:
         if not (undecided or counts.acknowledged):
             undecided.append("no put was acknowledged, so none could be lost")
         return conclude(history, self, found, undecided, counts=counts, evidence=capped("lost", missing))
+
+    def _check_registers(self, history: History) -> Verdict:
+        state, counts, found = _FinalState(history), RegisterLossCounts(), Findings(self.rank)
+        unordered = history.once(order_of) == UNORDERED
+        missing: list[Any] = []
+        undecided: list[str] = []
+        for key, register in history.once(registers_of).items():
+            counts.acknowledged += len(register.acknowledged)
+            found.include(register.impossible_values())
+            finals = [read for read in register.finals if read.type == "ok"]
+            counts.keys_judged += bool(finals and register.acknowledged)
+            lost = [*register.lost([*{*map(value_found, finals)}], NEVER)]
+            if unordered:
+                counts.clobbered_in_order += len(lost)
+            elif (lost or (register.acknowledged and not finals)) and (doubt := state.doubt(key, finals)):
+                undecided.append(f"key {key}: {doubt}")
+            elif lost:
+                counts.lost_total += len(lost)
+                missing += [written(write) for write in lost if write.f != "delete"]
+                kind = "vanished" if value_found(finals[-1]) is None else "rolled-back"
+                found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals)
+        if not (undecided or counts.acknowledged):
+            undecided.append("no write was acknowledged, so none could be lost")
+        allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); promise `no lost writes` to judge this"
+        return conclude(
+            history,
+            self,
+            found,
+            undecided,
+            counts=counts,
+            evidence=capped("lost", missing),
+            not_judged=[allowed] if counts.clobbered_in_order else [],
+        )
+
+
+def _explain_overwritten(
+    register: Overwrites, kind: str, lost: list[Operation], finals: list[Operation]
+) -> Anomaly:
+    """Describes the first lost write of a plain register."""
+    write, final = lost[0], finals[-1]
+    left = value_found(final)
+    nodes = ", ".join(dict.fromkeys(read.node for read in finals if read.node))
+    through, where = f" by {write.node}" if write.node else "", f" through {nodes}" if nodes else ""
+    fate = "find no value" if left is None else f"return the older value {value_text(left)}"
+    later = f", and so are {len(lost) - 1:,} later ones" if len(lost) > 1 else ""
+    sentence = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; the final reads{where} {fate}"
+    steps: list[Step] = [
+        (write, "acknowledged, so it must stay until a newer write replaces it"),
+        (final, f"final state: {value_text(left)}"),
+        *(register.outdated(left, NEVER, write) or ()),
+    ]
+    saw = [read for read in register.reads if register.only_source(read) is write]
+    context: list[Step] = [(read, f"the last read that returned {written(write)}") for read in saw[-1:]]
+    return anomaly(kind, register.key, sentence, steps, context=context)
+
+
+def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
+    """Returns a function that takes a key and the values that a get has returned after the end of this history. It tells
+    whether an acknowledged write is missing. The harness uses it to wait for writes that are only late."""
+    if history.once(is_plain):
+        registers = history.once(registers_of)
+        return lambda key, ids: key in registers and any(registers[key].lost([*ids] or [None], NEVER))
+    graphs = supersession_graphs(history)
+    return lambda key, ids: key in graphs and bool(_uncovered(graphs[key], set(ids), set()))
 
 
 def _all_graphs(history: History, state: _FinalState) -> Iterable[Graph]:
@@ -89,6 +170,7 @@ class _FinalState:
         hints = {node: look for seen in self.stages for node, look in seen.hints.items()}
         self.pending = {key for look in hints.values() for _, key, _ in look.value}
         self.unseen = silent_hint_holders(history)
+        self._stores: set[str] = set() if history.header.system == BUILT_IN else _final_nodes(history)
 
     def looks(self, graph: Graph) -> Iterator[Reply]:
         """Returns the operations that show which values are left: the final reads, latest first, and then the last
@@ -114,14 +196,16 @@ class _FinalState:
             for node, o in s.replicas.items():
                 yield o, s.holds(node, graph.key)
 
-    def doubt(self, key: Any, *, read: bool) -> str:
-        """Says why a write that seems lost may still exist. `read` tells whether a final read of the key succeeded."""
+    def doubt(self, key: Any, finals: Sequence[Operation]) -> str:
+        """Says why a write that seems lost may still exist. `finals` are the successful final reads of the key."""
+        if finals and (unread := sorted(self._stores - {read.node for read in finals})):
+            return f"a write is missing, but {', '.join(unread)} answered no final read and may still have it"
         if key in self.pending:
             return "a hint was still pending at the last observation"
         if self.unseen:
             return f"{', '.join(self.unseen)} never answered when asked for hints"
         known = self.homes.get(key)
-        if not read and (not known or any(home not in self.last.replicas for home in known)):
+        if not finals and (not known or any(home not in self.last.replicas for home in known)):
             return "no final read succeeded, and not every home replica was observed"
         return ""
 
@@ -131,6 +215,17 @@ class _FinalState:
         if looks and looks[0].f == "get":
             return looks[:1]
         return [look for look in looks if look.node in self.homes.get(graph.key, ())]
+
+
+def _final_nodes(history: History) -> set[str]:
+    """Returns the nodes of a user's database whose answers decide whether a write is lost.
+
+    These are the nodes that have answered reads of clients, and that were absent at the end or were asked for every key.
+    """
+    served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
+    asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
+    absent = [look.value for look in history.observed("absent") if isinstance(look.value, dict)]
+    return served & asked.union(*absent)
 
 
 def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -> None:
@@ -148,7 +243,11 @@ def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -
 
 def _lost(graph: Graph, state: _FinalState, expiry: Expiry) -> list[Any]:
     """Returns the acknowledged puts that are missing at the end without an explanation."""
-    covered = graph.closure(state.visible(graph)) | expiry.expired(graph)
+    return _uncovered(graph, state.visible(graph), expiry.expired(graph))
+
+
+def _uncovered(graph: Graph, visible: set[Any], expired: set[Any]) -> list[Any]:
+    covered = graph.closure(visible) | expired
     covered |= graph.closure(v for delete in graph.deletes for v in graph.covers(delete))
     return [id for id, _ in graph.acknowledged() if id not in covered]
 

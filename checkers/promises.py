@@ -34,7 +34,7 @@ class Broken(msgspec.Struct, frozen=True):
 
     kind: str
     why: str
-    ids: tuple[int, ...] = ()
+    ids: tuple[int | str, ...] = ()
     stored: dict[str, str] = {}
 
 
@@ -75,7 +75,7 @@ def _anomaly(history: History, look: Operation) -> Anomaly | None:
     return anomaly(broken.kind, look.key, text, steps, context=context)
 
 
-def _writes(history: History, look: Operation, ids: tuple[int, ...]) -> list[Operation]:
+def _writes(history: History, look: Operation, ids: tuple[int | str, ...]) -> list[Operation]:
     """Returns the latest puts of these ids. Without ids, returns the latest delete, because a tombstone has no id."""
     earlier = [
         op for op in history.once(History.by_key).get(look.key, ()) if op.index < look.index and op.possible

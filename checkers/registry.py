@@ -33,6 +33,7 @@ class Checkers(UserDict[str, type[Checker]]):
 
 WHERE_PROMISED = (
     "causal",
+    "sequential",
     "linearizability",
     "transactions",
     "bank",
@@ -58,6 +59,7 @@ PROMISES = {
     "durability": "each acknowledged write is on as many nodes as its client asked for",
     "sessions": "a read is never older than data that was written or read before it",
     "causal": "every client sees causes before their effects",
+    "sequential": "all clients see the same order of all operations",
     "linearizability": "each read returns the latest value, as if there were only one copy",
     "set_full": "every acknowledged element stays in the set",
     "cart": "items stay in the cart until they are removed, and then stay out",

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.observations import Stage, homes, keys_with_hints, stage
+from sunder.checkers.overwrites import order_of
 from sunder.checkers.supersession import Graph, supersession_graphs
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, guaranteed
 from sunder.history.history import History, Operation
@@ -33,7 +34,7 @@ class Resurrection:
     def check(self, history: History) -> Verdict:
         # While a hint is pending, old values are allowed.
         owing = keys_with_hints(history)
-        mode = str(history.header.guarantees.get("lost_writes") or "causal")
+        mode = history.once(order_of)
         after, at_home = _after(history), homes(history)
         counts = ResurrectionCounts()
         found: list[Anomaly] = []

@@ -1,7 +1,8 @@
 """Checks the session guarantees: read your writes, monotonic reads, monotonic writes, writes follow reads.
 
 Each key is judged separately. A read must return the value that its session wrote or read before, or a newer one. This
-applies only if the read and the earlier operation used a common home replica.
+applies only if the read and the earlier operation used a common home replica. This file judges stores that keep
+siblings, and checkers/register_sessions.py judges plain registers.
 
 Source: Terry et al., "Session guarantees for weakly consistent replicated data", 1994.
 """
@@ -14,19 +15,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
+from sunder.checkers.overwrites import is_plain, sessions_of
+from sunder.checkers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.supersession import Descent, Graph, supersession_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, promised
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import Process
-
-LABELS = {
-    "read-your-writes": "Client does not see its own write",
-    "monotonic-reads": "Client reads an older value than before",
-    "monotonic-writes": "Writes of one client out of order",
-    "writes-follow-reads": "Write visible without the value that its client had read",
-    "stale-read": "Stale read",
-}
-"""Maps each kind of anomaly to the first words of its description."""
+from sunder.history.op import BUILT_IN, Process
 
 COMPARED_MAX = 50_000
 """The maximum number of values to compare for each key when checking "monotonic writes" and "writes follow reads"."""
@@ -88,11 +82,16 @@ class Sessions:
         if not judged:
             # The system promises no session guarantees, so violations are only counted. Count them as for a system with
             # a single replica, which the default options of `SessionGuarantee` describe.
-            guarantee = SessionGuarantee(regular=True)
+            guarantee = SessionGuarantee(regular=history.header.system == BUILT_IN)
         counts, found = SessionCounts(), Findings(self.rank)
+        if history.once(is_plain):
+            plain = RegisterSessions(history, guarantee.kinds, found)
+            plain.run()
+            counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
+            return conclude(history, self, found, _undecided(counts, most), counts=counts)
         for graph in supersession_graphs(history).values():
             wrong = Findings(self.rank) if graph.truncated else found
-            _Judge(graph, guarantee, most, counts, wrong).run()
+            _Judge(graph, guarantee, most, counts, wrong, history.once(sessions_of)).run()
             if graph.truncated:
                 counts.truncated_anomalies += wrong.kinds.total()
         return conclude(history, self, found, _undecided(counts, most), counts=counts)
@@ -146,8 +145,9 @@ class _Judge:
     """Judges one key. Goes through its events in order."""
 
     def __init__(
-        self, graph: Graph, guarantee: SessionGuarantee, most: Limits, counts: SessionCounts, found: Findings
+        self, graph: Graph, guarantee: SessionGuarantee, most: Limits, counts: SessionCounts, found: Findings, session: Callable[[Operation], Process]
     ) -> None:
+        self._session = session
         self._graph = graph
         self._guarantee = guarantee
         self._most = most
@@ -198,7 +198,7 @@ class _Judge:
     def _tell(self, op: Operation) -> None:
         """Remembers what this operation wrote or returned, because later reads must show it."""
         reach = self._guarantee.reach(op)
-        session = self._sessions.setdefault(op.process, Frontier(self._covers, self._excused))
+        session = self._sessions.setdefault(self._session(op), Frontier(self._covers, self._excused))
         shown = self._known(op) if op.f != "get" or self._guarantee.blocking else []
         if op.f == "put":
             shown.append(op.invoke.value)
@@ -210,7 +210,7 @@ class _Judge:
         self._cut_short |= max(len(session.musts), len(self._all.musts)) > self._most.side_by_side
 
     def _owe(self, put: Operation) -> None:
-        session = self._sessions.get(put.process)
+        session = self._sessions.get(self._session(put))
         if session is None or not session.musts:
             return
         replaced = self._covers.shown_by(self._graph.contexts[put.invoke.value])
@@ -229,7 +229,7 @@ class _Judge:
         later: Operation | None = None,
     ) -> None:
         """Reports each violation only once."""
-        if (kind, subject) not in self._reported:
+        if kind in (*self._guarantee.kinds, "stale-read") and (kind, subject) not in self._reported:
             self._reported.add((kind, subject))
             put = self._graph.puts[id]
             witness = [op.index for op in (read, source, put, later) if op is not None]
@@ -247,9 +247,9 @@ class _Judge:
         def lacks(must: Owed) -> bool:
             return must.reach > enough and self._excused.get(must.id, NEVER) > read.end and not shows(must.id)
 
-        session = self._sessions.get(read.process)
+        session = self._sessions.get(self._session(read))
         for must in filter(lacks, session.musts.values() if session is not None else ()):
-            own = self._graph.puts[must.id].process == read.process
+            own = self._session(self._graph.puts[must.id]) == self._session(read)
             kind = "read-your-writes" if own else "monotonic-reads"
             self._report(kind, (read.process, must.id), read, must.source, must.id)
         for id in shown:
@@ -264,7 +264,7 @@ class _Judge:
     def _undone(self, read: Operation, id: Any, enough: int) -> None:
         """Reports that the read shows the value `id`, although a delete had removed it before."""
         for delete in self._deletes:
-            own = delete.process == read.process
+            own = self._session(delete) == self._session(read)
             if (
                 delete.end < read.index
                 and (own or self._guarantee.regular)
@@ -289,7 +289,7 @@ class _Judge:
             self._compared += len(owed)
             for must in owed:
                 if must.source.end < read.index and lacks(must):
-                    own = self._graph.puts[must.id].process == put.process
+                    own = self._session(self._graph.puts[must.id]) == self._session(put)
                     kind = "monotonic-writes" if own else "writes-follow-reads"
                     self._report(kind, (id, must.id), read, must.source, must.id, put)
 

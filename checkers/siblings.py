@@ -17,6 +17,7 @@ from sunder.checkers.resurrection import old_value
 from sunder.checkers.supersession import Descent, Graph, Reply, supersession_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
+from sunder.history.op import BUILT_IN
 
 
 class SiblingCounts(msgspec.Struct):
@@ -48,7 +49,9 @@ class Siblings:
             wrong = Findings(self.rank) if graph.truncated else found
             wrong.include(duplicates(((r.op, r.ids) for r in graph.replies), graph.puts, "sibling"))
             _find_false_concurrency(graph, wrong)
-            if graph.final is not None and len(graph.final.value or ()) > 1:
+            # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
+            agreed = history.header.system == BUILT_IN or len({frozenset(r.ids) for r in graph.finals}) == 1
+            if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
                 counts.unresolved_keys += 1
                 unresolved = _unresolved(graph, graph.final)
                 if unresolved and graph.key in owing and not graph.truncated:

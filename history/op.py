@@ -28,6 +28,9 @@ real nodes, several reads run at the same time, so there are further readers wit
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
 
+NO_CONNECTION = "no connection"
+"""The first words of the error of a failed operation, if its client has to connect again."""
+
 HOLD = "hold_ns"
 """The field of `meta` that says how long a client holds a lock, or keeps a transaction open."""
 

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sunder.checkers.verdict import conclude as conclude
     from sunder.harness.config.options import option as option
     from sunder.harness.config.settings import UsageProblem as UsageProblem
+    from sunder.harness.systems.answers import Siblings as Siblings
     from sunder.harness.systems.cluster import Cluster as Cluster
     from sunder.harness.systems.custom import System as System
     from sunder.harness.systems.driver import Client as Client
@@ -59,6 +60,7 @@ PUBLIC = {
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.config.options": ("option",),
     "harness.config.settings": ("UsageProblem",),
+    "harness.systems.answers": ("Siblings",),
     "harness.systems.cluster": ("Cluster",),
     "harness.systems.custom": ("System",),
     "harness.systems.driver": ("Client", "Node"),

@@ -19,6 +19,9 @@ class Elements(Body, frozen=True):
     elements: list[Any]
 
 
+RAW_BYTES_MAX = 80
+"""How much of a malformed body the history keeps."""
+
 encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Body).decode
 
@@ -34,13 +37,19 @@ def readable(bodies: tuple[bytes, ...], kind: type[T]) -> list[T]:
     return found
 
 
-def id_of(body: bytes) -> int:
-    """Returns the id in a stored body. Returns a negative id if the body is malformed. Checkers notice this, because no
-    write has a negative id."""
+def id_of(body: bytes) -> int | str:
+    """Returns the id in a stored body. If the body is malformed, returns its first characters in quotes, with escapes for
+    all characters that are not printable ASCII. Checkers notice this, because the id of each write is a number.
+
+    >>> print(id_of(b'{"id":7}'), id_of(b"caf\\xe9\\n"))
+    7 'caf\\xe9\\n'
+    """
     try:
         return _decode(body).id
-    except msgspec.DecodeError:
-        return -1 - crc32(body)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        # The checksum keeps long answers apart that begin with the same characters.
+        rest = f"... ({len(body):,} bytes, CRC {crc32(body):08x})" if len(body) > RAW_BYTES_MAX else ""
+        return repr(body[:RAW_BYTES_MAX]).removeprefix("b") + rest
 
 
 def ids(bodies: tuple[bytes, ...]) -> list[Any]:

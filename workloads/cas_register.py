@@ -2,6 +2,7 @@
 
 from sunder.history.generator import Ask, Context
 from sunder.workloads.pass_through import workload
+from sunder.workloads.register import key_of
 from sunder.workloads.workload import Options
 
 
@@ -20,16 +21,16 @@ def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     its key. It fails if the key no longer has this value.
     """
 
-    def key(j: int) -> int:
-        return ctx.draw("key", j) % options.keys
+    def key(j: int) -> str:
+        return key_of(ctx, j, options)
 
     def choice(j: int) -> int:
         return ctx.draw("f", j) % 10
 
-    name = f"k{key(i)}"
+    name = key(i)
     if choice(i) < 4:
         return Ask("get", name)
-    last = next((j for j in range(i - 1, max(-1, i - 200), -1) if choice(j) >= 4 and key(j) == key(i)), None)
+    last = next((j for j in range(i - 1, max(-1, i - 200), -1) if choice(j) >= 4 and key(j) == name), None)
     if choice(i) < 7 or last is None:
         return Ask("put", name, i + 1)
     return Ask("cas", name, [last + 1, i + 1])

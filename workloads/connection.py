@@ -27,7 +27,7 @@ class Siblings(msgspec.Struct, frozen=True):
     """
 
     values: tuple[bytes, ...] = ()
-    context: str | None = None
+    context: Any = None
     tombstone: bool = False
     truncated: bool = False
     shown: bool = True

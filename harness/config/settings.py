@@ -133,6 +133,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         float | None,
         Help("fail if a fault leaves all clients without service for longer than this", low=0.001),
     ] = None
+    convergence_max_seconds: Annotated[
+        float | None,
+        Help("fail if the replicas need longer than this to agree after the last heal", low=0.001, high=86_400),
+    ] = None
     runs: Annotated[str, Help("directory for run folders", "DIRECTORY")] = "runs"
     leave_running: Annotated[
         bool, Help("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)

@@ -18,6 +18,8 @@ class Inspector:
         self.probes = probes
         self._world = world
         self._recorder = recorder
+        self.ranges: dict[str, list[str]] = {}
+        """The home replicas of each token range, when the digests were last compared."""
 
     async def ask(self, f: str, node: str, *, stage: str = "", keys: list[str] | None = None) -> Any:
         """Calls the method `f` of a node's probe, and records the answer. Returns None if the node does not answer."""
@@ -54,7 +56,7 @@ class Inspector:
     async def differing_ranges(self) -> set[str] | None:
         """Returns the token ranges whose home replicas have different digests. Returns None if a node does not answer."""
         try:
-            ranges = await next(iter(self.probes.values())).ranges()
+            ranges = self.ranges = await next(iter(self.probes.values())).ranges()
         except (Refused, Silence):
             return None
         digests = {node: await self.ask("digest", node) for node in self.probes}

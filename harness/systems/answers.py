@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -40,6 +40,16 @@ CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release",
 """Methods whose return value does not matter, unless it is False."""
 
 
+class Siblings(NamedTuple):
+    """What `read` returns if the database keeps concurrent values of a key, as Dynamo and Riak do."""
+
+    values: Sequence[Any]
+    """The values, in any order. Leave out tombstones."""
+    context: Any = None
+    """Whatever the database needs to replace exactly these values, such as a vector clock. The client's next `write` or
+    `delete` of the key gets it."""
+
+
 class WrongAnswer(UsageProblem):
     """A method returned something of the wrong type. `shown` is the answer as text."""
 
@@ -53,6 +63,11 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
 
     Raises WrongAnswer if the method returned something of another type.
     """
+    if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
+        try:
+            return Siblings(msgspec.convert(plain(answer.values), list[Value]), answer.context)
+        except (msgspec.ValidationError, RecursionError):
+            raise _wrong_type(method, arguments, answer, "siblings with a list of whole numbers or texts") from None
     if method in CHANGES:
         return answer is not False
     if answer is False and method not in READS:

@@ -56,6 +56,7 @@ from sunder.nemeses.fault import FAMILIES, Evidence
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.requests import StoreWorkload
+from sunder.workloads.several import Several
 from sunder.workloads.workload import Options, Workload
 
 _Answer = TypeVar("_Answer")
@@ -152,7 +153,8 @@ class System(system.System):
     promises: ClassVar[Mapping[str, Any]] = {}
     """The consistency or isolation level for each workload, such as `{"append": "serializable"}`.
 
-    Registers are linearizable by default.
+    Registers are linearizable by default. They can also promise several weaker levels, such as
+    `{"register": "no lost writes, converges within 10 s"}`.
     """
     excluded_faults: ClassVar[Mapping[str, str]] = {}
     """Fault families that sunder must not inject, because the database cannot keep its promises after them. Maps each
@@ -164,8 +166,8 @@ class System(system.System):
     replicas_agree: ClassVar[bool] = False
     """Whether every node that answers a read returns the latest data, once clients have stopped writing.
 
-    If all clients follow the leader, sunder compares the answers of all nodes at the end of a run. Differences count as
-    bugs only if this attribute is True.
+    sunder compares the answers of all nodes after the last heal. Differences count as bugs only if this attribute is
+    True, or if a register promises to converge.
     """
     standbys_serve: ClassVar[bool] = True
     """Whether nodes that do not lead accept connections. If this is False, a node without an open port counts as ready
@@ -318,7 +320,9 @@ class System(system.System):
     @property
     def compares_replicas(self) -> bool:
         workload = WORKLOADS[self.settings.workload]
-        return not self.asks_every_node and workload.name not in MODELS and workload.final_f in WHOLE_READS
+        if isinstance(workload, Several):
+            return any(self.only(part.name).compares_replicas for part in workload.parts)
+        return workload.name not in MODELS and workload.final_f in WHOLE_READS
 
     @property
     def leader_now(self) -> str | None:
@@ -376,7 +380,7 @@ class System(system.System):
 
     def problems(self) -> Iterator[str]:
         for kind, names, known in (
-            ("workload", self.promises, WORKLOADS),
+            ("workload", self.promised(), WORKLOADS),
             ("fault", self.excluded_faults, FAMILIES),
             ("fault", self.survives, DAMAGES),
         ):
@@ -419,6 +423,8 @@ class System(system.System):
                     "if the nodes were already running before the test, write `heal` as a shell command"
                 )
         workload = self.settings.workload
+        if self.settings.convergence_max_seconds and not self.compares_replicas:
+            yield f"the workload {workload} has no read with which replicas could be compared: leave out --convergence-max"
         try:
             self.guarantees()
         except ValueError as problem:
@@ -574,9 +580,14 @@ class System(system.System):
         return ready
 
     @classmethod
+    def promised(cls) -> Mapping[str, Any]:
+        """Returns the promise for each workload. Those of the client take precedence."""
+        return {**cls.promises, **cls.client_type().promises}
+
+    @classmethod
     def lacks_promise(cls, workload: str) -> bool:
         """Whether the class must promise an isolation level before this workload can be judged."""
-        return workload not in cls.promises and "transactions" in WORKLOADS[workload].checkers
+        return workload not in cls.promised() and "transactions" in WORKLOADS[workload].checkers
 
     def guarantees(self) -> dict[str, Any]:
         """Returns the promises that checkers judge. Raises ValueError if the promise for this workload is not valid."""
@@ -622,11 +633,13 @@ class System(system.System):
 
     @property
     def chooses_keys(self) -> bool:
-        return callable(self.client_type().load)
+        return callable(self.client_type().load) or guarantees.needs_short_lived_keys(self)
 
     def generator(
         self, workload: Workload, options: Options, faults: Callable[[], Iterable[str]]
     ) -> Generator:
+        if guarantees.needs_short_lived_keys(self):
+            options = msgspec.structs.replace(options, short_lived_seconds=self.settings.time_seconds)
         return load.shaped(workload, options, self.chosen_client(), faults)
 
     def supports(self, family: str) -> Support | None:

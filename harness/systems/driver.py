@@ -22,8 +22,9 @@ from msgspec.structs import replace
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, declared, option
 from sunder.harness.config.settings import UsageProblem
-from sunder.harness.systems.answers import WrongAnswer, checked, modelled
+from sunder.harness.systems.answers import Siblings as Returned, WrongAnswer, checked, modelled
 from sunder.harness.systems.properties import Property, Violated
+from sunder.history.op import NO_CONNECTION
 from sunder.workloads.body import Body, encode, id_of
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
@@ -85,6 +86,9 @@ class Client:
         generate()                 returns a new id
         leader()                   returns whether this node leads, or the name or address of the leader
 
+    If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
+    argument with the name `context`.
+
     Plain methods run in a separate thread, `async` methods on the event loop. If a method raises an exception that
     `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,
     and the client connects again.
@@ -97,6 +101,8 @@ class Client:
     """The port of the database, if its `System` does not set one."""
     timeout_seconds: ClassVar[float] = 5.0
     """The time limit for an operation. If there is no answer by then, the outcome of the operation is unknown."""
+    promises: ClassVar[Mapping[str, Any]] = {}
+    """What the database promises to this client, as in `System.promises`."""
     system: ClassVar[str] = ""
     """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
     options: ClassVar[Mapping[str, Option]] = {}
@@ -212,6 +218,7 @@ class DriverConnection:
         self.hold_ns = 0
         self._workload = workload
         self._compares = workload == "set"
+        self._contexts = takes_context(kind, "write")
         self._drained = {} if drained is None else drained
         self._understood = set[str]() if understood is None else understood
         self._suffix = suffix if workload in EMPTY_AT_FIRST or workload in MODELS else ""
@@ -260,8 +267,10 @@ class DriverConnection:
             return modelled(f, sent, await self._ask(f, *sent))
         match f:
             case "get":
-                found = await self._call("read", key)
-                return [] if found is None else [found]
+                return [*(await self._read(key)).values]
+            case "put" if self._contexts:
+                await self._call("write", key, value, None)
+                answer = None
             case "cas":
                 answer = await self._call(f, key, *value)
             case "transfer":
@@ -312,6 +321,10 @@ class DriverConnection:
             if method != "read" or self._workload == "counter":
                 raise Indefinite(str(problem).partition(": change")[0]) from None
             return problem.shown  # no client has written this text, so the checkers will report it
+        if isinstance(answer, Returned) and not self._contexts:
+            raise UsageProblem(
+                f"`{method}` returned siblings, but no write could replace them: write `def write(self, key, value, context)`"
+            )
         if answer and answer is not True:  # empty answers and True do not prove that the method is correct
             self._understood.add(method)
         return answer
@@ -325,6 +338,7 @@ class DriverConnection:
         except client.definite as problem:
             if isinstance(problem, ConnectionError):
                 self.close()
+                raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from None
             raise Definite(describe(problem)) from None
         except Exception as problem:
             self.close()
@@ -335,7 +349,8 @@ class DriverConnection:
 
     @property
     def deletes(self) -> bool:
-        return hasattr(self._kind, "delete")
+        # Without a context, a delete would also remove siblings that its client has not read.
+        return hasattr(self._kind, "delete") and takes_context(self._kind, "delete") == self._contexts
 
     async def ready(self) -> str:
         """Tries to connect. Returns "" if this succeeds, otherwise the reason why it failed.
@@ -364,28 +379,37 @@ class DriverConnection:
         if line := _wrong_line(cause, self._kind):
             raise UsageProblem(f"`{method}` cannot work: {describe(cause)} ({line})") from None
 
-    async def get(self, key: str, **_quorum: int | None) -> Siblings:
-        value = await self._call("read", key)
-        if value is None:
-            return Siblings(context="" if self._compares else None)
-        text = str(value)
-        body = encode(Body(value)) if isinstance(value, int) else text.encode()
-        return Siblings((body,), text if self._compares else None)
+    async def _read(self, key: str) -> Returned:
+        found = await self._call("read", key)
+        return cast("Returned", found) if isinstance(found, Returned) else Returned([] if found is None else [found])
 
-    async def put(
-        self, key: str, body: bytes, *, context: str | None = None, **_quorum: int | None
-    ) -> Siblings:
+    async def get(self, key: str, **_quorum: int | None) -> Siblings:
+        found = await self._read(key)
+        if self._compares:  # the context is the value that a compare-and-set expects
+            found = Returned(found.values, "".join(map(str, found.values)))
+        return _siblings(found)
+
+    async def put(self, key: str, body: bytes, *, context: Any = None, **_quorum: int | None) -> Siblings:
         id = id_of(body)
-        value = id if body == encode(Body(id)) else body.decode()
-        if context is None:
-            await self._call("write", key, value)
-        else:
+        value = id if isinstance(id, int) and body == encode(Body(id)) else body.decode()
+        if self._compares and context is not None:
             await self._call("cas", key, context or None, value)
+        elif self._contexts:
+            return await self._replace("write", key, value, context)
+        else:
+            await self._call("write", key, value)
         return Siblings((body,))
 
-    async def delete(self, key: str, *, context: str | None, **_quorum: int | None) -> Siblings:
+    async def delete(self, key: str, *, context: Any, **_quorum: int | None) -> Siblings:
+        if self._contexts:
+            return await self._replace("delete", key, context)
         await self._call("delete", key)
         return Siblings()
+
+    async def _replace(self, method: str, *arguments: Any) -> Siblings:
+        """Writes or deletes with a context. The client may return the values that the key has afterwards."""
+        answer = await self._call(method, *arguments)
+        return _siblings(answer) if isinstance(answer, Returned) else Siblings(shown=False)
 
     def close(self) -> None:
         """Closes the connection, but does not wait until it is closed. The next operation opens a new one."""
@@ -419,7 +443,7 @@ class DriverConnection:
             except BaseException as problem:
                 self.close()
                 if isinstance(problem, Exception):
-                    raise Definite(f"no connection: {describe(problem)}") from problem
+                    raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from problem
                 raise
         return self._client
 
@@ -431,7 +455,7 @@ class DriverConnection:
                     await asyncio.sleep(POLL_S)
                 return node
         except TimeoutError:
-            raise Definite("no connection: no node says that it leads") from None
+            raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
 
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         called = function(*arguments) if inspect.iscoroutinefunction(function) else None
@@ -443,6 +467,19 @@ class DriverConnection:
             if limit.expired():
                 raise TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s") from None
             raise
+
+
+def takes_context(kind: type[Client], method: str) -> bool:
+    """Whether a method of the client takes the context of a read, as in stores that keep siblings."""
+    found = getattr(kind, method, None)
+    return callable(found) and "context" in inspect.signature(found).parameters
+
+
+def _siblings(answer: Returned) -> Siblings:
+    """Returns the siblings as workloads expect them. They are sorted, so that the answers of nodes can be compared."""
+    values = sorted(answer.values, key=str)
+    bodies = (encode(Body(value)) if isinstance(value, int) else value.encode() for value in values)
+    return Siblings(tuple(bodies), answer.context)
 
 
 def has_leader(kind: type[Client]) -> bool:

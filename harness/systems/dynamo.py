@@ -207,11 +207,13 @@ class Dynamo(System):
             "bound_seconds": settings.recovery_time_seconds,
             "comes_to_rest": o.anti_entropy,
         }
+        if settings.convergence_max_seconds is not None:
+            promised["seconds_max"] = settings.convergence_max_seconds
         if o.reap_after_seconds <= settings.time_seconds + CLOCK_SKEW_SECONDS_MAX:
             # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
             # replica.
             promised |= {"reaps": True, "comes_to_rest": False}
-        elif self.converges:
+        if self.converges:
             promised["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
         if "membership" in families:
             # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a

@@ -37,7 +37,7 @@ class Probe:
             raise Silence(f"{path}: status {status}")
         return body
 
-    async def replica(self) -> tuple[dict[str, list[int]], list[str]]:
+    async def replica(self) -> tuple[dict[str, list[int | str]], list[str]]:
         """Returns the ids of the values of each key, and a list of the keys that have a tombstone."""
         held: dict[str, Any] = await self._page(f"/admin/replica/{BUCKET}")
         ids = {key: _ids(record["values"]) for key, record in sorted(held.items())}
@@ -68,5 +68,5 @@ class Probe:
         }
 
 
-def _ids(values: list[str]) -> list[int]:
+def _ids(values: list[str]) -> list[int | str]:
     return [id_of(b64decode(value)) for value in values]

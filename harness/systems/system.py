@@ -139,7 +139,7 @@ class System(Protocol):
 
     @property
     def compares_replicas(self) -> bool:
-        """Whether the run ends by reading all keys through every node, even unused ones, to compare the replicas."""
+        """Whether all keys are read through every node after the heal, even through unused ones, until the replicas agree."""
         return False
 
     @property

@@ -40,7 +40,7 @@ from sunder.history.op import Header
 
 GROUPS = {
     "What to test": "system options client plugins workload checkers combination mutant",
-    "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max",
+    "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose containers leave_running",
     "Kubernetes": "kubernetes manifest context namespace service operator helper_image",

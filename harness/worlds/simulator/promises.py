@@ -43,7 +43,7 @@ class Broken(msgspec.Struct, frozen=True, kw_only=True):
     """The kind of anomaly (checkers/promises.py)."""
     node: str
     key: str | None = None
-    ids: tuple[int, ...] = ()
+    ids: tuple[int | str, ...] = ()
     """The ids of the affected writes."""
     why: str
     stored: dict[str, str] = {}

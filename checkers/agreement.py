@@ -1,0 +1,155 @@
+"""Measures the convergence time: how long the replicas needed after the last heal until all of them agreed.
+
+The time begins with the phase `recovery`, when all faults have ended and the clients have stopped. The built-in store
+shows a digest of each token range. For any other database, the harness reads every key through every node, and records
+each round as an observation `agreement` (harness/run/comparison.py).
+"""
+
+from collections.abc import Iterator
+from typing import Literal
+
+import msgspec
+
+from sunder.history.history import History, Malformed, Operation
+
+CURVE_MAX = 200
+"""The maximum number of points in `Agreement.curve`."""
+
+
+class Round(msgspec.Struct, frozen=True, kw_only=True):
+    """The value of an observation `agreement`. Times are nanoseconds since the run began."""
+
+    keys: int
+    nodes: tuple[str, ...]
+    """The nodes that answer reads."""
+    differing: int
+    """The number of keys on which nodes differ, or for which all nodes still lack an acknowledged write."""
+    behind: tuple[str, ...] = ()
+    """The nodes that differ from most others."""
+    example: str = ""
+    """One of the differing keys."""
+    differed_ns: int = 0
+    """The last time at which a key was seen to differ, in any round."""
+    agreed_ns: int | None = None
+    """The time since which all keys agree. None until this is certain."""
+    empty: bool = False
+    """Whether no answer contained any data."""
+
+
+class Agreement(msgspec.Struct, frozen=True, kw_only=True):
+    """The convergence time of a run. All times are seconds since the last heal."""
+
+    seconds: float | None
+    """The time by which all replicas agreed. None if they were never seen to agree."""
+    differed_seconds: float
+    """The last time at which replicas were seen to differ. The true convergence time lies between this and `seconds`."""
+    watched_seconds: float
+    limit_seconds: float | None = None
+    unit: Literal["keys", "token ranges"]
+    curve: tuple[tuple[float, int], ...]
+    """The number of keys or token ranges that differed at each time."""
+
+
+class Look(msgspec.Struct, frozen=True):
+    """One comparison of all replicas. `what` says what differs, and the observations in `proof` show it."""
+
+    at_ns: int
+    differing: int
+    what: str
+    proof: tuple[Operation, ...]
+
+
+class Measured(msgspec.Struct, frozen=True):
+    agreement: Agreement
+    last_difference: Look | None
+
+
+def rounds(history: History) -> list[tuple[Operation, Round]]:
+    """Returns the observations `agreement`. Raises Malformed if one of them is damaged."""
+    try:
+        return [(look, msgspec.convert(look.value, Round)) for look in history.observed("agreement")]
+    except msgspec.ValidationError as problem:
+        raise Malformed(f"an observation `agreement` cannot be read: {problem}") from None
+
+
+def measure(history: History, limit_seconds: float | None) -> Measured | None:
+    """Returns the convergence time, or None if the replicas were not compared after the heal."""
+    begin = history.phases.get("recovery")
+    if begin is None:
+        return None
+    healed_ns = history.events[begin].time
+    if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
+        looks = [Look(op.invoke.time, each.differing, _keys_text(each), (op,)) for op, each in read]
+        agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns
+    elif looks := [*_compare_digests(history, begin)]:
+        agreed_ns = None if looks[-1].differing else looks[-1].at_ns
+        differed_ns = max((look.at_ns for look in looks if look.differing), default=0)
+    else:
+        return None
+
+    def since(at_ns: int) -> float:
+        return round(max(0, at_ns - healed_ns) / 1e9, 3)
+
+    shown = [*looks[: -1 : len(looks) // CURVE_MAX + 1], looks[-1]]
+    agreement = Agreement(
+        seconds=None if agreed_ns is None else since(agreed_ns),
+        differed_seconds=since(differed_ns),
+        watched_seconds=since(looks[-1].at_ns),
+        limit_seconds=limit_seconds,
+        unit="keys" if read else "token ranges",
+        curve=tuple((since(look.at_ns), look.differing) for look in shown),
+    )
+    return Measured(agreement, next((look for look in reversed(looks) if look.differing), None))
+
+
+def _keys_text(each: Round) -> str:
+    keys = f"{each.differing:,} of {each.keys:,} keys, such as {each.example}"
+    if not each.behind:
+        return f"all nodes still lacked the latest write of {keys}"
+    verb = "differed" if len(each.behind) < len(each.nodes) else "disagreed"
+    others = " from the other nodes" if verb == "differed" else ""
+    return f"{', '.join(each.behind)} still {verb}{others} on {keys}"
+
+
+def _compare_digests(history: History, begin: int) -> Iterator[Look]:
+    """Compares the latest digests of all nodes during the recovery, until they agree for the first time.
+
+    A comparison uses each observation only once. Otherwise, an old digest could make a difference look longer.
+    """
+    end = history.phases.get("final", len(history))
+    looks = [o for o in history.observed("digest") if begin < o.index < end and o.node is not None]
+    nodes = len({o.node for o in looks})
+    last: dict[str | None, Operation] = {}
+    for look in looks if nodes > 1 else ():
+        last[look.node] = look
+        if len(last) < nodes:
+            continue
+        compared = _compare(last, history)
+        yield compared
+        if not compared.differing:
+            return
+        last = {}
+
+
+def _compare(digests: dict[str | None, Operation], history: History) -> Look:
+    """Compares the digests of each token range. A home replica without a digest has no data in this range."""
+    homes = history.once(_homes_of_ranges)
+    by_range: dict[str, dict[str | None, list[Operation]]] = {}
+    for look in digests.values():
+        for span in look.value:
+            by_range.setdefault(span, {})
+    for span, groups in by_range.items():
+        for node, look in digests.items():
+            if node in homes[span] if span in homes else span in look.value:
+                groups.setdefault(look.value.get(span), []).append(look)
+    differing = {span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1}
+    if not differing:
+        return Look(max(look.invoke.time for look in digests.values()), 0, "", ())
+    span, ((odd, *_), *_, (usual, *_)) = next(iter(differing.items()))
+    more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
+    what = f"{odd.node} and {usual.node} still reported different digests of the token range {span}{more}"
+    return Look(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual))
+
+
+def _homes_of_ranges(history: History) -> dict[str, list[str]]:
+    return next((look.value for look in reversed(history.observed("ranges"))), {})
