@@ -15,6 +15,9 @@ from sunder.history.history import History, Malformed, Operation
 CURVE_MAX = 200
 """The maximum number of points in `Agreement.curve`."""
 
+MOMENT_NS = 5_000_000_000
+"""How long replicas that have already agreed may differ again."""
+
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
     """The value of an observation `agreement`. Times are nanoseconds since the run began."""
@@ -23,7 +26,7 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     """The nodes that answer reads."""
     differing: int
-    """The number of keys on which nodes differ, or for which all nodes still lack an acknowledged write."""
+    """The number of keys on which nodes differ, or whose value has changed since the previous round."""
     behind: tuple[str, ...] = ()
     """The nodes that differ from most others."""
     example: str = ""
@@ -81,7 +84,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
     if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
         looks = [Look(op.invoke.time, each.differing, _keys_text(each), (op,)) for op, each in read]
         agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns
-    elif looks := [*_compare_digests(history, begin)]:
+    elif looks := _until_agreement([*_compare_digests(history, begin)], healed_ns):
         agreed_ns = None if looks[-1].differing else looks[-1].at_ns
         differed_ns = max((look.at_ns for look in looks if look.differing), default=0)
     else:
@@ -105,14 +108,29 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
 def _keys_text(each: Round) -> str:
     keys = f"{each.differing:,} of {each.keys:,} keys, such as {each.example}"
     if not each.behind:
-        return f"all nodes still lacked the latest write of {keys}"
+        return f"the values still changed for {keys}"
     verb = "differed" if len(each.behind) < len(each.nodes) else "disagreed"
     others = " from the other nodes" if verb == "differed" else ""
     return f"{', '.join(each.behind)} still {verb}{others} on {keys}"
 
 
+def _until_agreement(looks: list[Look], healed_ns: int) -> list[Look]:
+    """Leaves out the comparisons after the first agreement.
+
+    New writes and expiring values make replicas differ again for a moment. But if replicas differ for the whole second half
+    of the recovery, an early agreement does not count.
+    """
+    agreed = [at for at, look in enumerate(looks) if not look.differing]
+    if (
+        not agreed
+        or looks[-1].at_ns - looks[agreed[-1]].at_ns > (looks[-1].at_ns - healed_ns) / 2 > MOMENT_NS
+    ):
+        return looks
+    return looks[: agreed[0] + 1]
+
+
 def _compare_digests(history: History, begin: int) -> Iterator[Look]:
-    """Compares the latest digests of all nodes during the recovery, until they agree for the first time.
+    """Compares the latest digests of all nodes during the recovery.
 
     A comparison uses each observation only once. Otherwise, an old digest could make a difference look longer.
     """
@@ -122,13 +140,9 @@ def _compare_digests(history: History, begin: int) -> Iterator[Look]:
     last: dict[str | None, Operation] = {}
     for look in looks if nodes > 1 else ():
         last[look.node] = look
-        if len(last) < nodes:
-            continue
-        compared = _compare(last, history)
-        yield compared
-        if not compared.differing:
-            return
-        last = {}
+        if len(last) == nodes:
+            yield _compare(last, history)
+            last = {}
 
 
 def _compare(digests: dict[str | None, Operation], history: History) -> Look:
@@ -142,7 +156,9 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Look:
         for node, look in digests.items():
             if node in homes[span] if span in homes else span in look.value:
                 groups.setdefault(look.value.get(span), []).append(look)
-    differing = {span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1}
+    differing = {
+        span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1
+    }
     if not differing:
         return Look(max(look.invoke.time for look in digests.values()), 0, "", ())
     span, ((odd, *_), *_, (usual, *_)) = next(iter(differing.items()))

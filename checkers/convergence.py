@@ -95,7 +95,9 @@ def _evidence(measured: Measured | None) -> dict[str, Any]:
 def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
     """Returns an anomaly if replicas still differed after the time limit."""
     if measured is None:
-        undecided.append("the replicas were not compared after the heal, so their convergence time is unknown")
+        undecided.append(
+            "the replicas were not compared after the heal, so their convergence time is unknown"
+        )
         return []
     time, look = measured.agreement, measured.last_difference
     limit = time.limit_seconds
@@ -149,7 +151,13 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
         *(f"the data of {node}, which did not answer all reads ({error})" for node, error in refused.items()),
     ]
     return conclude(
-        history, Convergence(), found, undecided, counts=counts, evidence=_evidence(measured), not_judged=not_judged
+        history,
+        Convergence(),
+        found,
+        undecided,
+        counts=counts,
+        evidence=_evidence(measured),
+        not_judged=not_judged,
     )
 
 
@@ -173,7 +181,9 @@ def _different_answers(history: History, key: Any, looks: Sequence[Operation]) -
         f"Diverged replicas: {odd.node} still returns other data for {key} than {', '.join(same)}, {seconds:.1f} s "
         f"after the heal: {'; '.join(said) or 'the same values in another order'}"
     )
-    return anomaly("diverged", key, sentence, [(o, f"what {o.node} returned at the end") for o in (odd, usual)])
+    return anomaly(
+        "diverged", key, sentence, [(o, f"what {o.node} returned at the end") for o in (odd, usual)]
+    )
 
 
 def _only_one_returned(one: Operation, other: Operation) -> list[str]:

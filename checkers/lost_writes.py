@@ -18,7 +18,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.observations import STAGES, Stage, homes, silent_hint_holders, stage
-from sunder.checkers.overwrites import UNORDERED, Overwrites, found as value_found, is_plain, order_of, registers_of, write_text
+from sunder.checkers.overwrites import UNORDERED, Overwrites, is_plain, order_of, registers_of, write_text
+from sunder.checkers.overwrites import found as value_found
 from sunder.checkers.registers import written
 from sunder.checkers.supersession import Expiry, Graph, Reply, supersession_graphs
 from sunder.checkers.verdict import (
@@ -54,7 +55,15 @@ class RegisterLossCounts(LossCounts):
 
 class LostWrites:
     name = "lost_writes"
-    rank = ("phantom", "failed-but-visible", "vanished", "rolled-back", "clobbered", "clobbered-in-order", "siblings")
+    rank = (
+        "phantom",
+        "failed-but-visible",
+        "vanished",
+        "rolled-back",
+        "clobbered",
+        "clobbered-in-order",
+        "siblings",
+    )
 
     def check(self, history: History) -> Verdict:
         if history.once(is_plain):

@@ -21,6 +21,7 @@ SENTENCES = {
     "cut-clock": "Cut clock: {node} shortened a version clock after {what}, but {why}",
     "unrepaired-read": "Unrepaired read: {node} returned {what}, but {why}",
     "unrepaired-damage": "Unrepaired damage: {node} checked its whole log, but {why}",
+    "low-horizon": "Horizon too low: {node} claimed that replicas agree on {what}: {why}",
     "needless-failures": "Needless failures: {why} failed, although each of them could reach enough nodes all the time",
 }
 """Describes each kind of anomaly, worst first."""

@@ -38,7 +38,9 @@ def _writes_out_of_order(history: History, undecided: list[str]) -> list[Anomaly
     session = history.once(sessions_of)
     found: list[Anomaly] = []
     for key, ops in history.by_key(*KINDS).items():
-        renamed = [Operation(msgspec.structs.replace(op.invoke, process=session(op)), op.complete) for op in ops]
+        renamed = [
+            Operation(msgspec.structs.replace(op.invoke, process=session(op)), op.complete) for op in ops
+        ]
         judged = judge_order(register(key, renamed, RegisterGuarantee())[0], "ordered-sequential", f"{key}")
         found += filter(None, [judged.anomaly])
         undecided += [f"not judged: {judged.not_judged}"] if judged.gave_up else []

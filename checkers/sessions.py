@@ -145,7 +145,13 @@ class _Judge:
     """Judges one key. Goes through its events in order."""
 
     def __init__(
-        self, graph: Graph, guarantee: SessionGuarantee, most: Limits, counts: SessionCounts, found: Findings, session: Callable[[Operation], Process]
+        self,
+        graph: Graph,
+        guarantee: SessionGuarantee,
+        most: Limits,
+        counts: SessionCounts,
+        found: Findings,
+        session: Callable[[Operation], Process],
     ) -> None:
         self._session = session
         self._graph = graph

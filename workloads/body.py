@@ -38,18 +38,23 @@ def readable(bodies: tuple[bytes, ...], kind: type[T]) -> list[T]:
 
 
 def id_of(body: bytes) -> int | str:
-    """Returns the id in a stored body. If the body is malformed, returns its first characters in quotes, with escapes for
-    all characters that are not printable ASCII. Checkers notice this, because the id of each write is a number.
-
-    >>> print(id_of(b'{"id":7}'), id_of(b"caf\\xe9\\n"))
-    7 'caf\\xe9\\n'
-    """
+    """Returns the id in a stored body, or the quoted body if it is malformed. Checkers notice this, because the id of each
+    write is a number."""
     try:
         return _decode(body).id
     except (msgspec.DecodeError, UnicodeDecodeError):
-        # The checksum keeps long answers apart that begin with the same characters.
-        rest = f"... ({len(body):,} bytes, CRC {crc32(body):08x})" if len(body) > RAW_BYTES_MAX else ""
-        return repr(body[:RAW_BYTES_MAX]).removeprefix("b") + rest
+        return quoted(body)
+
+
+def quoted(body: bytes) -> str:
+    r"""Returns the first bytes of a body in quotes, with escapes for all that are not printable ASCII.
+
+    >>> print(quoted(b"caf\xe9\n"))
+    'caf\xe9\n'
+    """
+    # The checksum keeps long answers apart that begin with the same bytes.
+    rest = f"... ({len(body):,} bytes, CRC {crc32(body):08x})" if len(body) > RAW_BYTES_MAX else ""
+    return repr(body[:RAW_BYTES_MAX]).removeprefix("b") + rest
 
 
 def ids(bodies: tuple[bytes, ...]) -> list[Any]:

@@ -7,7 +7,6 @@ from sunder.workloads.pass_through import workload
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.workload import Options
 
-
 SHORT_LIVED_MAX = 600
 """The maximum number of short-lived keys in a run. Each of them is read through every node at the end."""
 

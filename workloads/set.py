@@ -20,7 +20,9 @@ class _Client(StoreClient):
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
         elements = merge(read)
         if op.f == "read":
-            return op.completed("ok", elements)
+            # Show a malformed set as an element, so that the verdict quotes it.
+            malformed = [each for each in read.siblings.values if not body.readable((each,), body.Elements)]
+            return op.completed("ok", [*elements, *map(body.quoted, malformed)])
         content = body.encode(body.Elements(op.value, [*elements, op.value]))
         done, _ = await self._write(op, recorder, op.value, content, read)
         return done

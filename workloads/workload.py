@@ -18,6 +18,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     n: int = 3
     hold_seconds: float = 0
     """The maximum time for which clients hold a lock, or keep a transaction open."""
+    short_lived_seconds: float = 0
+    """The length of the run, if registers should also use keys that clients soon abandon. Otherwise 0."""
 
 
 class Workload(Protocol):

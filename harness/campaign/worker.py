@@ -19,7 +19,7 @@ from sunder.harness.config.settings import Settings, UsageProblem
 from sunder.harness.machine.child import serve_parent
 from sunder.harness.machine.processes import exit_with_parent
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import costs, results
+from sunder.harness.report import agreement, costs, results
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
 from sunder.harness.run import configuration, plugins
@@ -74,6 +74,9 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     again: str | None = None
     outages: dict[str, float] = {}
     """The longest time without service in seconds, for each type of fault."""
+    convergence: tuple[bool, float] | None = None
+    """Whether the replicas agreed after the last heal, and after how many seconds. If they never did, the time for which
+    they were watched."""
     situations: dict[str, bool] = {}
     """The situations that should occur at least once in a night, and whether each occurred in this cell."""
 
@@ -130,6 +133,7 @@ def work(
         error = traceback.format_exc()
     # After a harness error, don't measure outages, because they may not be the database's fault.
     cost = None if outcome.verdict is Valid.HARNESS_ERROR else costs.measured(outcome.verdicts)
+    agreed = None if outcome.verdict is Valid.HARNESS_ERROR else agreement.measured(outcome.verdicts)
     return Answer(
         verdict=outcome.verdict,
         sentence=f"{outcome.sentence} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"
@@ -143,6 +147,11 @@ def work(
         error=error,
         again=again,
         outages=cost.down_seconds if cost else {},
+        convergence=agreed
+        and (
+            agreed.seconds is not None,
+            agreed.watched_seconds if agreed.seconds is None else agreed.seconds,
+        ),
         situations=situations(outcome),
     )
 

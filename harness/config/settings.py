@@ -135,7 +135,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     convergence_max_seconds: Annotated[
         float | None,
-        Help("fail if the replicas need longer than this to agree after the last heal", low=0.001, high=86_400),
+        Help(
+            "fail if the replicas need longer than this to agree after the last heal", low=0.001, high=86_400
+        ),
     ] = None
     runs: Annotated[str, Help("directory for run folders", "DIRECTORY")] = "runs"
     leave_running: Annotated[

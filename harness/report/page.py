@@ -9,7 +9,7 @@ from sunder.checkers.faults import faults_not_injected
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import REPEATABLE
-from sunder.harness.report import client_operations, costs, sections
+from sunder.harness.report import agreement, client_operations, costs, sections
 from sunder.harness.report.charts import fault_spans, metrics
 from sunder.harness.report.markup import Content, Markup, el, join
 from sunder.harness.report.next_steps import Step
@@ -71,6 +71,7 @@ def render(
             history.header.families,
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.measured(verdicts)) else None,
+            agreement.chart(time) if (time := agreement.measured(verdicts)) else None,
         ),
         "Checkers": sections.checkers(verdicts),
         "Setup": sections.setup(history.header, environment),
@@ -133,6 +134,9 @@ def _verdict(
         "operations": f"{int(run.clients.top_level.sum()):,}",
         "faults": _faults(run),
         "down": costs.in_words(cost) if (cost := costs.measured(results.results)) else None,
+        "replicas agreed": agreement.in_words(time)
+        if (time := agreement.measured(results.results))
+        else None,
         "planted bug": header.config.get("mutant"),
     }
     summaries = [v.evidence["summary"] for v in results.ordered if "summary" in v.evidence]

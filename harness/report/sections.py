@@ -251,10 +251,11 @@ def faults(
     families: Sequence[str],
     left_out: Sequence[Mapping[str, Any]] = (),
     costs: Markup | None = None,
+    convergence: Markup | None = None,
 ) -> Markup:
     """Returns a table of all faults with their evidence. `left_out` contains planned faults that were not injected.
 
-    `costs` is the table from `costs.cost_table`.
+    `costs` is the table from `costs.cost_table`, and `convergence` is the chart from `agreement.chart`.
     """
     missing = None
     if left_out:
@@ -265,7 +266,7 @@ def faults(
         lead = "The run requested no faults."
         if families:
             lead = f"The run should have had faults ({', '.join(families)}), but none was injected."
-        return titled_section("Faults", lead, missing)
+        return titled_section("Faults", lead, missing, convergence)
     rows = (
         {
             "Fault": join(swatch(f.family), f.label, el("span", f.mechanism, class_="under hint")),
@@ -279,7 +280,9 @@ def faults(
     )
     if faults[0].foreign:
         lead = f"Another tool recorded {count(len(faults), 'fault')}. Its history has no probes, so it does not prove their effect."
-    return titled_section("Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs)
+    return titled_section(
+        "Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs, convergence
+    )
 
 
 def swatch(family: str) -> Markup:

@@ -1,27 +1,20 @@
 """The last phase of a run: nodes report what they store, and clients read every key."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from sunder.harness.config.settings import REPEATABLE
+from sunder.harness.run.comparison import READERS, final_keys
 from sunder.harness.run.observation import OBSERVE_EVERY_NS, report_progress
 from sunder.harness.run.recovery import RETRY_NS
 from sunder.harness.run.session import Session
-from sunder.history.journal import MemoryJournal, read_journal
-from sunder.history.op import PROBE, READER, Header, Op
-from sunder.history.recorder import Recorder
+from sunder.history.op import READER, Op
 
 REPAIR_NS = 500_000_000
 """How long to wait for the background repairs that the final reads trigger."""
 
-READERS = 8
-"""The number of final reads that run at the same time through one node."""
-
 REST_LOOKS = 4
 """How many times to check, at the end of a run, whether anti-entropy has stopped sending keys."""
-
-COMPARISON_PAUSES_NS = (0, 250_000_000, 500_000_000, 1_000_000_000, 2_000_000_000, 4_000_000_000)
-"""The pause before each comparison of the replicas. Only keys that still differ are compared again."""
 
 
 async def read_final_state(session: Session, new_key: str) -> None:
@@ -30,14 +23,12 @@ async def read_final_state(session: Session, new_key: str) -> None:
     `new_key` is the key that clients used only after the heal, or "" if there is none.
     """
     test, world, system, inspector = session.test, session.world, session.system, session.inspector
-    keys = [*_keys(session), *filter(None, [new_key])]
+    keys = [*dict.fromkeys([*final_keys(session), *filter(None, [new_key])])]
     for node in inspector.probes:
         if await inspector.ask("homes", node, keys=keys) is not None:
             break
     await inspector.ask_all("hints", "replica", stage="quiet")
     await _read_each(session, await _read_through_every_node(session, keys))
-    if system.compares_replicas:
-        await _compare_replicas(session, keys)
     if system.repairs_after_reads:
         await world.sleep(REPAIR_NS)
     began = world.now_ns()
@@ -54,24 +45,6 @@ async def read_final_state(session: Session, new_key: str) -> None:
             if turn:
                 await world.sleep(int(interval_seconds * 1.25e9))
             await inspector.ask_all("exchanged", stage="rest")
-
-
-def _keys(session: Session) -> list[str]:
-    """Returns the keys to read at the end."""
-    test = session.test
-    if test.schedule is not None and test.schedule.keys:
-        return list(test.schedule.keys)
-    workload = test.workload
-    usual = workload.keys(test.load)
-    has_transactions = workload.final_f == "txn"
-    if not has_transactions and not session.system.chooses_keys:
-        return usual
-    # Clients may have used new keys, so look for them in the history.
-    events = [op for op in read_journal(session.journal.bytes()).events if op.f in workload.operations]
-    if has_transactions:
-        # An operation that was abandoned at the end has no value.
-        return [*dict.fromkeys(step[1] for op in events for step in op.value or ())] or usual
-    return [*dict.fromkeys([*usual, *(op.key for op in events if isinstance(op.key, str))])]
 
 
 async def _read_through_every_node(session: Session, keys: Sequence[str]) -> list[str]:
@@ -154,74 +127,9 @@ async def _side_by_side(
         await asyncio.gather(*(work(f"/{number}" if number else "") for number in range(READERS)))
 
 
-async def _compare_replicas(session: Session, keys: Sequence[str]) -> None:
-    """Reads every key through each node, even if clients never use the node.
-
-    Replicas may lag behind, so keys whose answers differ are read again for a few seconds. The last answers may still
-    be stale, so the history records them as observations of the process PROBE, and not as reads by clients.
-    """
-    world = session.world
-    absent = await world.absent()
-    nodes = [node for node in world.nodes if node not in absent]
-    limit_ns = session.system.last_read_seconds * 1e9
-    end_ns = world.now_ns() + limit_ns
-    unrecorded = Recorder(MemoryJournal(Header()), world.now_ns)
-    answers: dict[str, dict[str, Op]] = {}
-    """Maps each key to the last answer of each node."""
-    errors: dict[str, str | None] = {}
-    """Says for each node why its last answers are missing or incomplete."""
-    serving = set[str]()
-
-    async def read_all(node: str, keys: Sequence[str]) -> None:
-        stop_ns = world.now_ns() + limit_ns
-        errors.pop(node, None)
-
-        async def read(key: str, reader: str) -> None:
-            if node in errors:
-                return
-            if world.now_ns() >= stop_ns:
-                errors[node] = f"it had answered only some keys after {session.system.last_read_seconds:g} s"
-                return
-            done = await _read_through(session, key, node, f"{READER}-{node}{reader}", unrecorded)
-            if done.type != "ok":
-                errors[node] = done.error
-                return
-            answers[key][node] = done
-            serving.add(node)
-            report_progress(session)
-
-        await _side_by_side(session, keys, read)
-
-    for turn, pause_ns in enumerate(COMPARISON_PAUSES_NS):
-        await world.sleep(pause_ns)
-        answers |= {key: {} for key in keys}
-        await asyncio.gather(*(read_all(node, keys) for node in nodes))
-        if turn:  # a node that has refused two reads probably refuses all of them
-            nodes = [node for node in nodes if node in serving]
-        keys = [key for key in keys if len(answers[key]) < len(nodes) or _differ(answers[key].values())]
-        if not keys or world.now_ns() >= end_ns:
-            break
-    recorder = session.recorder
-    for node, error in errors.items():
-        recorder.complete(
-            recorder.invoke(Op(PROBE, "invoke", "answer", node=node)).completed("fail", error=error)
-        )
-    for key, each in answers.items():
-        for node, done in each.items():
-            value = done.value[0][2] if done.f == "txn" else done.value
-            recorder.observe("answer", value, key, node)
-
-
-def _differ(answers: Iterable[Op]) -> bool:
-    first, *others = [answer.value for answer in answers] or [None]
-    return any(other != first for other in others)
-
-
-async def _read_through(
-    session: Session, key: str, node: str, reader: str = READER, recorder: Recorder | None = None
-) -> Op:
+async def _read_through(session: Session, key: str, node: str, reader: str = READER) -> Op:
     """Makes the final read of a key through this node, and returns its completion."""
-    client, recorder = session.client(reader, node), recorder or session.recorder
+    client, recorder = session.client(reader, node), session.recorder
     op = client.prepare(
         Op(reader, "invoke", session.test.workload.final_f, key, node=node, meta={"final": True})
     )

@@ -5,6 +5,7 @@ from itertools import islice
 import msgspec
 
 from sunder.harness.config.settings import UsageProblem
+from sunder.harness.run.comparison import Comparison, final_keys
 from sunder.harness.run.observation import OBSERVE_EVERY_NS
 from sunder.harness.run.session import Session
 from sunder.harness.worlds.nodes.remote import NodeProblem
@@ -31,10 +32,30 @@ RETRY_NS = 250_000_000
 
 
 async def recover(session: Session) -> str:
-    """Waits until all nodes serve clients, no hints are left and, with anti-entropy, all replicas are equal.
+    """Waits until all nodes serve clients and all replicas agree, or until the time for this is over.
 
     Returns the new key that clients used after the heal. Returns "" if there is none.
     """
+    if not session.system.compares_replicas:
+        return await _wait_for_nodes(session)
+    parts = [part for part in session.parts() if part.system.compares_replicas]
+    comparison = Comparison(session, [(part, key) for part in parts for key in final_keys(part)])
+    comparing = session.world.spawn(comparison.run(timed=True), name="comparison")
+    try:
+        new_key = await _wait_for_nodes(session)
+        comparison.nodes_are_back()
+        if new_key:  # its writes came after the heal, so they do not count for the convergence time
+            late = Comparison(session, [(session, new_key)])
+            late.nodes_are_back()
+            await late.run(timed=False)
+        await comparing
+    finally:
+        comparing.cancel()
+    return new_key
+
+
+async def _wait_for_nodes(session: Session) -> str:
+    """Waits until all nodes serve clients, no hints are left and, with anti-entropy, all digests are equal."""
     test, world, system = session.test, session.world, session.system
     new_key, began, in_a_row, formed = "", world.now_ns(), 0, False
     uses_new_key = not (test.schedule and test.schedule.keys)
@@ -60,6 +81,8 @@ async def recover(session: Session) -> str:
             break  # no node can come back
     if late and formed and uses_new_key and not new_key:
         new_key = await _use_new_key(session)
+    if session.inspector.ranges:
+        session.recorder.observe("ranges", session.inspector.ranges)
     if absent:
         session.recorder.observe("absent", absent)
     return new_key

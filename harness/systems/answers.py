@@ -67,7 +67,9 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
         try:
             return Siblings(msgspec.convert(plain(answer.values), list[Value]), answer.context)
         except (msgspec.ValidationError, RecursionError):
-            raise _wrong_type(method, arguments, answer, "siblings with a list of whole numbers or texts") from None
+            raise _wrong_type(
+                method, arguments, answer, "siblings with a list of whole numbers or texts"
+            ) from None
     if method in CHANGES:
         return answer is not False
     if answer is False and method not in READS:
@@ -134,7 +136,7 @@ def plain(answer: Any) -> Any:
     """
     match answer:
         case bytes() | bytearray():
-            return plain(answer.decode("utf-8", "replace"))
+            return plain(answer.decode("utf-8", "backslashreplace"))
         case str():
             return int(answer) if _WRITTEN.fullmatch(answer) else answer
         case list() | tuple():

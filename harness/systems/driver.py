@@ -22,7 +22,8 @@ from msgspec.structs import replace
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, declared, option
 from sunder.harness.config.settings import UsageProblem
-from sunder.harness.systems.answers import Siblings as Returned, WrongAnswer, checked, modelled
+from sunder.harness.systems.answers import Siblings as Returned
+from sunder.harness.systems.answers import WrongAnswer, checked, modelled
 from sunder.harness.systems.properties import Property, Violated
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.body import Body, encode, id_of
@@ -381,7 +382,11 @@ class DriverConnection:
 
     async def _read(self, key: str) -> Returned:
         found = await self._call("read", key)
-        return cast("Returned", found) if isinstance(found, Returned) else Returned([] if found is None else [found])
+        return (
+            cast("Returned", found)
+            if isinstance(found, Returned)
+            else Returned([] if found is None else [found])
+        )
 
     async def get(self, key: str, **_quorum: int | None) -> Siblings:
         found = await self._read(key)

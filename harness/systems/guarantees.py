@@ -138,7 +138,9 @@ def register_levels(promise: Any) -> tuple[set[str], float | None]:
         if limited:
             seconds_max = duration_seconds(re.sub(r"\s", "", re.sub(r"seconds?", "s", time)))
             if level not in ("converges", "eventual") or not 0 < seconds_max <= 86_400:
-                raise ValueError(f'{part.strip()!r} is no possible limit; write one as in "converges within 10 s"')
+                raise ValueError(
+                    f'{part.strip()!r} is no possible limit; write one as in "converges within 10 s"'
+                )
         levels.add(level)
     return levels, seconds_max
 

@@ -63,6 +63,17 @@ class LongestOutage(NamedTuple):
     seed: int
 
 
+class LongestConvergence(NamedTuple):
+    """The longest time until the replicas of a system agreed after the last heal, and the cell in which it was measured."""
+
+    system: str
+    agreed: bool
+    """If this is False, the replicas never agreed, and `seconds` is the time for which they were watched."""
+    seconds: float
+    cell: str
+    seed: int
+
+
 class Commit(msgspec.Struct, frozen=True, kw_only=True):
     """The commit or the database version that introduced a bug. A database version has only an `id`."""
 
@@ -294,6 +305,12 @@ class Outcomes:
                 " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
                 [(night.id, number, *outage, cell.settings.seed) for outage in answer.outages.items()],
             )
+            if answer.convergence is not None:
+                self.connection.execute(
+                    "INSERT INTO convergence VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
+                    " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
+                    (night.id, number, *answer.convergence, cell.settings.seed),
+                )
             if cell.settings.mutant is None:
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
@@ -345,6 +362,16 @@ class Outcomes:
             night.id,
         )
         return [LongestOutage(*row) for row in rows]
+
+    def convergence(self, night: Night) -> list[LongestConvergence]:
+        """Returns the longest convergence time of each system, and a cell in which its replicas never agreed, if there is
+        one. Leaves out cells with a planted bug."""
+        rows = self._ask(
+            "SELECT system, agreed, max(seconds), label, seed FROM convergence t JOIN configuration c ON c.id = t.configuration"
+            " WHERE night = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
+            night.id,
+        )
+        return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
 
     def never(self, night: Night) -> list[str]:
         """Returns the situations that should occur in a night, but did not occur in any cell without a planted bug."""

@@ -46,6 +46,7 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "page": page,
         "bugs": [_bug(entry, page.rpartition("/")[0], known) for entry in s.entries],
         "outages": [outage._asdict() for outage in s.outages],
+        "convergence": [time._asdict() for time in s.convergence],
         "never": [*s.never],
         "fixed": [{"id": bug.id, "title": message.title(bug)} for bug in s.gone],
     }
@@ -110,6 +111,8 @@ def metrics(s: Summary) -> str:
     gauge("bug_cells", "Cells that show each open bug. The title names the bug's worst failure.", bugs)
     gauge("planted_bugs", "Planted bugs that the latest night tested.", planted)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
+    times = {f",system={_quoted(t.system)}": t.seconds for t in s.convergence if t.agreed}
+    gauge("convergence_seconds", "Longest time from the last heal until all replicas agreed.", times)
     gauge("started_seconds", "Start of the latest night, as Unix time.", seconds(s.night.started))
     gauge("finished_seconds", "End of the latest night, as Unix time.", seconds(s.night.finished))
     return "\n".join(lines) + "\n"

@@ -5,7 +5,7 @@ They need no server and can be copied, for example as an artifact of a CI job.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -53,6 +53,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         *(_bug(entry, folder) for entry in s.entries),
         _tested(s),
         _outages(s),
+        _convergence(s),
         _trend(nights, tallies, outcomes),
         lists={"cells": _cells(outcomes, s), "nights": _nights(nights, tallies, outcomes)},
         verdict=s.verdict,
@@ -191,6 +192,37 @@ def _outages(s: Summary) -> Markup | None:
     return el("section", el("h2", "Longest outages"), table(rows, most=OUTAGES_SHOWN))
 
 
+def _convergence(s: Summary) -> Markup | None:
+    """Returns a table of the longest convergence times, with links to their cells."""
+    if not s.convergence:
+        return None
+    rows = (
+        {
+            "System": time.system,
+            "Replicas agreed after the last heal": _to_cells(
+                f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s",
+                f'cell:"{time.cell}" seed:{time.seed}',
+            ),
+        }
+        for time in s.convergence
+    )
+    return el("section", el("h2", "Longest convergence times"), table(rows, most=OUTAGES_SHOWN))
+
+
+def _convergence_charts(nights: Sequence[Night], outcomes: Outcomes) -> Iterator[Markup]:
+    """Yields a chart for each system, because a slow system would hide that a fast one has become slower."""
+    times = [{t.system: t.seconds for t in outcomes.convergence(night) if t.agreed} for night in nights]
+    for system in sorted({system for night in times for system in night}):
+        seconds = [night.get(system) for night in times]
+        highest = max(each or 0 for each in seconds)
+        yield from _chart(
+            f"The longest convergence time of {system} in each night. The highest column has {highest:.3g} s.",
+            nights,
+            [[("outage", each or 0)] for each in seconds],
+            ["not measured" if each is None else f"{each:.3g} s" for each in seconds],
+        )
+
+
 def _trend(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Outcomes) -> Markup | None:
     """Returns charts with a bar for each night. Returns None if there was only one night."""
     if len(nights) < 2:
@@ -215,6 +247,7 @@ def _trend(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Out
         )
         if any(down)
         else (),
+        *_convergence_charts(nights, outcomes),
     )
 
 

@@ -83,6 +83,14 @@ CREATE TABLE IF NOT EXISTS outage (
     seed INTEGER NOT NULL,
     PRIMARY KEY (night, configuration, fault)
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS convergence (
+    night INTEGER NOT NULL REFERENCES night(id),
+    configuration INTEGER NOT NULL REFERENCES configuration(id),
+    agreed INTEGER NOT NULL,
+    seconds REAL NOT NULL,
+    seed INTEGER NOT NULL,
+    PRIMARY KEY (night, configuration, agreed)
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS situation (
     night INTEGER NOT NULL REFERENCES night(id),
     name TEXT NOT NULL,
@@ -91,8 +99,8 @@ CREATE TABLE IF NOT EXISTS situation (
 );
 CREATE TEMP VIEW cell AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration;
 """
-"""The tables for the longest outage after each type of fault, and for situations that should occur at least once in a
-night. An older database gets these tables when it is opened. Every connection also gets the view `cell`, which other
+"""The tables for the longest outage after each type of fault, for the longest convergence time, and for situations that
+should occur at least once in a night. An older database gets these tables when it is opened. Every connection also gets the view `cell`, which other
 programs cannot see.
 """
 

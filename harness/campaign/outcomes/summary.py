@@ -16,6 +16,7 @@ from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     Bug,
     Count,
+    LongestConvergence,
     LongestOutage,
     Night,
     Outcomes,
@@ -85,6 +86,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The systems with cells that could not run, each with the reason."""
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
+    convergence: tuple[LongestConvergence, ...]
     never: tuple[str, ...] = ()
     """The situations that should occur at least once in a night, but did not."""
     settings: Mapping[str, Settings] = MappingProxyType({})
@@ -225,6 +227,7 @@ def summarise(
         not_run=tuple(sorted({cell.label for cell in planned} - tested)),
         untested=untested,
         outages=tuple(outcomes.outages(night)),
+        convergence=tuple(outcomes.convergence(night)),
         never=tuple(outcomes.never(night)),
         settings=settings,
     )

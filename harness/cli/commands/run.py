@@ -27,7 +27,7 @@ from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, processes, screen
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import costs, next_steps, results
+from sunder.harness.report import agreement, costs, next_steps, results
 from sunder.harness.report.explanation import explain_worst
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.wording import count
@@ -384,6 +384,8 @@ def print_result(
             screen.prose(f"    error: {error}")
     if cost := costs.measured(found.results):
         screen.out(f"down     {costs.in_words(cost)}")
+    if time := agreement.measured(found.results):
+        screen.out(f"agreed   {agreement.in_words(time)}")
     for verdict in found.results:
         if verdict.checker == "properties" and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")

@@ -9,11 +9,13 @@ A check changes nothing in the run. If a fault may have destroyed copies a momen
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import islice
 from typing import cast
 
 import msgspec
 
 from sunder.harness.worlds.simulator.copies import Copies, homes, missing, payloads, setting
+from sunder.harness.worlds.simulator.horizons import KEYS_MAX, Horizons
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store import promises, versions
@@ -75,6 +77,7 @@ class Promises:
         self._now_ns = now_ns
         self._copies = Copies(machines)
         self._nodes = self._copies.nodes
+        self._horizons = Horizons(machines, self._nodes)
         self.report: Callable[[Broken], None] = lambda broken: None
         """A function that is called for each broken promise."""
         self._reported = Counter[str]()
@@ -111,8 +114,12 @@ class Promises:
                 self._disk_checked(name)
             case promises.Recovered():
                 self._recovered(name)
+                self._horizons.recovered(name, self._now_ns())
             case _:
                 raise AssertionError(promise)
+        # Nodes show their horizon all the time. Check it now, because a timer of its own would change the run.
+        if self._horizons.is_due(self._now_ns()):
+            self._horizons_shown()
 
     def close(self) -> None:
         """Releases the nodes, so that their memory can be freed."""
@@ -228,8 +235,9 @@ class Promises:
             without = unserved[0]
         if not self._destroyed(name):
             held = self._nodes[without].replica.record(key)
-            lost = missing(self._nodes[name], key, held, record) or record.versions
-            self._broken("lost-hint", name, key, lost, f"{without} has neither this value nor a newer one")
+            lost = missing(self._nodes[name], key, held, record)
+            why = "has neither this value nor a newer one" if lost else "has not synced it to its disk yet"
+            self._broken("lost-hint", name, key, lost or record.versions, f"{without} {why}")
 
     def _fetched(self, name: str) -> None:
         """A new home replica has each write that W old home replicas had before the membership change."""
@@ -256,6 +264,7 @@ class Promises:
     def _tombstone_removed(self, name: str, removed: promises.TombstoneRemoved) -> None:
         """No member has a value that the tombstone had replaced."""
         node, key, tombstone = self._nodes[name], removed.key, versions.decode(removed.record)
+        self._horizons.forget(key)
         self._deleted_ns[key] = self._now_ns()
         self._written[key] = [
             e for e in self._written.get(key, ()) if missing(node, key, tombstone, e.record)
@@ -283,6 +292,12 @@ class Promises:
         elif len(entries) < most:
             why = f"only {len(entries)} of {most} allowed entries are left"
             self._broken("cut-clock", name, clock.key, record.versions, why)
+
+    def _horizons_shown(self) -> None:
+        """No difference between a node and another home replica is older than the node's consistency horizon."""
+        too_low = self._horizons.too_low([*islice(self._written, KEYS_MAX)], self._now_ns())
+        for name, difference, why in islice(too_low, 1):
+            self._broken("low-horizon", name, difference.key, [difference.value], why)
 
     # Disks
 
@@ -363,5 +378,7 @@ class Promises:
 
 def _only(nodes: Collection[str]) -> str:
     return (
-        f"only {' and '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} it" if nodes else "no node has it"
+        f"only {' and '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} it on disk"
+        if nodes
+        else "no node has it on disk"
     )
