@@ -31,6 +31,9 @@ LEFT_OUT = "left-out"
 NO_CONNECTION = "no connection"
 """The first words of the error of a failed operation, if its client has to connect again."""
 
+FAILURE = "harness-error"
+"""The name of an event for an error of sunder. Its value says whether the error ended the run early."""
+
 HOLD = "hold_ns"
 """The field of `meta` that says how long a client holds a lock, or keeps a transaction open."""
 
@@ -105,3 +108,9 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     mechanisms: dict[str, str] = {}
     """Describes how the faults of each family were injected in this run."""
     config: dict[str, Any] = {}
+    obligations: tuple[str, ...] = ()
+    """The names of all that the run must prove (checkers/obligations.py). They are fixed before the run starts."""
+    waived: dict[str, str] = {}
+    """The obligations that the user has waived, with the reasons."""
+    checkers: tuple[str, ...] = ()
+    """The checkers that the user has named. If there are any, no other checker measures anything."""

@@ -100,8 +100,8 @@ CREATE TABLE IF NOT EXISTS situation (
 CREATE TEMP VIEW cell AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration;
 """
 """The tables for the longest outage after each type of fault, for the longest convergence time, and for situations that
-should occur at least once in a night. An older database gets these tables when it is opened. Every connection also gets the view `cell`, which other
-programs cannot see.
+should occur at least once in a night. An older database gets these tables when it is opened. Every connection also gets
+the view `cell`, which other programs cannot see.
 """
 
 
