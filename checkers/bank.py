@@ -8,7 +8,7 @@ from sunder.checkers.consistency import Judgement, bank, judge_order
 from sunder.checkers.guarantees import BankGuarantee, guarantee_of
 from sunder.checkers.transactions.levels import STRICTEST
 from sunder.checkers.transactions.levels import guaranteed as guaranteed_level
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, untested
+from sunder.checkers.verdict import Verdict, anomaly, conclude, garbled_answers, untested
 from sunder.history.history import History, Operation
 from sunder.history.shape import Balances
 
@@ -39,7 +39,7 @@ class Bank:
         for op in reads:
             if op.value and None not in op.value.values():
                 first.setdefault(op.key, op)
-        found: list[Anomaly] = []
+        found = [*garbled_answers(history, "balances")]
         for op in reads:
             balances: Balances = op.value
             if missing := [account for account, balance in balances.items() if balance is None]:

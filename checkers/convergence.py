@@ -61,7 +61,7 @@ class Convergence:
         promise = guarantee_of(history, self.name, ConvergenceGuarantee)
         after = promise.after
         counts = ConvergenceCounts()
-        measured = measure(history, promise.seconds_max)
+        measured = measure(history, promise.seconds_max) if promise.same_hashes else None
         if after == "replication" or history.observed("answer") or history.observed("agreement"):
             return _compare_answers(history, counts, measured)
         doubts: list[str] = []
@@ -147,7 +147,9 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
     remedy = "if they must agree, promise `converges`, or set `replicas_agree`"
     not_judged = [
         f"{differ}; {remedy}" if counts.keys_diverged and not promised(history, Convergence.name) else "",
-        "whether replicas agree about data, because all keys were empty at the end" if no_data else "",
+        "whether replicas agree about data, because all keys were empty at the end"
+        if no_data and counts.keys
+        else "",
         *(f"the data of {node}, which did not answer all reads ({error})" for node, error in refused.items()),
     ]
     return conclude(
@@ -176,6 +178,8 @@ def _different_answers(history: History, key: Any, looks: Sequence[Operation]) -
         return None
     same = [str(look.node) for look in looks if look.value == usual.value]
     said = _only_one_returned(odd, usual) + _only_one_returned(usual, odd)
+    if said and not odd.value:
+        said.insert(0, f"{odd.node} returned nothing")
     seconds = (odd.invoke.time - _healed_ns(history, odd.index)) / 1e9
     sentence = (
         f"Diverged replicas: {odd.node} still returns other data for {key} than {', '.join(same)}, {seconds:.1f} s "

@@ -23,6 +23,7 @@ from sunder.checkers.verdict import (
     and_more,
     anomaly,
     conclude,
+    garbled_answers,
     untested,
 )
 from sunder.history.history import NEVER, History, Operation
@@ -114,12 +115,13 @@ def _is_sum(total: int, amounts: list[int], unanswered: UnansweredSums) -> bool 
 
 class Counter:
     name = "counter"
-    rank = ("too-low", "too-high", "no-sum", "impossible-answer")
+    rank = ("too-low", "phantom", "too-high", "no-sum", "impossible-answer")
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, CounterGuarantee)
         final = guarantee.reads == "final"
         found = Findings(self.rank)
+        found.include(garbled_answers(history, "read"))
         acknowledged = judged = 0
         tested = False
         undecided: list[str] = []

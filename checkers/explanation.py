@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, cast
 
+from sunder.checkers.observations import homes
 from sunder.checkers.registers import written
 from sunder.checkers.subhistory import Source
 from sunder.checkers.transactions import transaction
@@ -167,6 +168,9 @@ class WitnessText:
         # If the witness adds, removes or reads elements, its values are elements of a set or cart, not ids of puts.
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)
         self._shared = _shared_keys(self.operations)
+        self._quorums: dict[str, int] = next((look.value for look in history.observed("quorums")), {})
+        self.homes: list[str] = homes(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
+        """The home replicas of the anomaly's key at the end of the run, if they are known."""
         self._mine: dict[Any, set[Any]] = {}
         for op in self.operations:
             value = written(op)
@@ -205,9 +209,25 @@ class WitnessText:
         if op.f == transaction.F and self._shared:
             return transaction.read_transaction(op).about(self._shared)
         try:
-            return _request_text(op, self.ids)
+            return _request_text(op, self.ids) + self._quorum(op)
         except UNEXPECTED:
             return op.f
+
+    def _quorum(self, op: Operation) -> str:
+        """Says how many replicas a request to the built-in store waited for."""
+        if not self._quorums or op.f not in ("get", "put", "delete"):
+            return ""
+        if op.invoke.meta.get("final"):
+            return " (from all home replicas)"
+        names = ("r", "pr") if op.f == "get" else ("w", "pw")
+        asked = {name: op.invoke.meta.get(name, self._quorums.get(name)) for name in names}
+        return f" ({', '.join(f'{name.upper()}={number}' for name, number in asked.items() if number)})"
+
+    def homes_text(self) -> str:
+        """Names the home replicas of the anomaly's key. Returns "" if they are unknown."""
+        return (
+            f"home replicas of {self.anomaly.key} at the end: {', '.join(self.homes)}" if self.homes else ""
+        )
 
     def result(self, op: Operation) -> str:
         return result_text(op, self.anomaly.key, self.ids)
@@ -234,6 +254,7 @@ def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> 
     for op, (index, time, by, what) in zip(text.operations, rows, strict=True):
         lines.append(f"{index}  {time:>{widths[1]}}  {by:<{widths[2]}}  {what}".rstrip())
         lines += [f"{'':10}{text.why(op)}"] if text.why(op) else []
+    lines += filter(None, [text.homes_text()])
     if not proof:
         return lines
     arrows = [f"{e.source:>6} -{e.name}-> {e.destination}" for e in anomaly.edges]

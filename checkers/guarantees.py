@@ -42,6 +42,8 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     one_ring: bool = False
     comes_to_rest: bool = False
     digests_seconds: float | None = None
+    same_hashes: bool = True
+    """Whether equal data has equal digests on all nodes. If not, the convergence time cannot be measured."""
     seconds_max: Annotated[float, msgspec.Meta(gt=0)] | None = None
     """The maximum time from the last heal until all replicas agree."""
 
@@ -224,7 +226,7 @@ def usual_guarantee(checker: str) -> Any:
 
     Returns None if the guarantee needs terms that only the user knows, such as a limit.
     """
-    return {"lost_writes": "causal", "outages": None, "properties": None}.get(checker, True)
+    return {"outages": None, "properties": None}.get(checker, True)
 
 
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:

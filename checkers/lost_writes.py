@@ -133,7 +133,7 @@ def _explain_overwritten(
     """Describes the first lost write of a plain register."""
     write, final = lost[0], finals[-1]
     left = value_found(final)
-    nodes = ", ".join(dict.fromkeys(read.node for read in finals if read.node))
+    nodes = ", ".join(sorted({read.node for read in finals if read.node}))
     through, where = f" by {write.node}" if write.node else "", f" through {nodes}" if nodes else ""
     fate = "find no value" if left is None else f"return the older value {value_text(left)}"
     later = f", and so are {len(lost) - 1:,} later ones" if len(lost) > 1 else ""

@@ -3,6 +3,7 @@
 from collections import UserDict
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from importlib import import_module
 from typing import Any, cast
 
@@ -140,10 +141,25 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     verdicts = [found[name] for name in wanted]
     if not (witnesses and any(verdict.judged and verdict.anomalies for verdict in verdicts)):
         return found
+    from sunder.checkers import damage  # noqa: PLC0415  valid histories do not need it
     from sunder.checkers.necessity import minimise_witnesses  # noqa: PLC0415  valid histories do not need it
 
+    def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
+        """Returns the checker of a verdict about data, if its first damage can be found."""
+        name = verdict.checker
+        of_clients = name in PROMISES and name not in (*OF_EVERY_SYSTEM, "convergence", "promises")
+        found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
+        return partial(run_checker, name) if found else None
+
     with suppress(TooLarge, MemoryError, OverBudget), around("witnesses"):
-        verdicts = minimise_witnesses(history, verdicts, [CHECKERS[name]() for name in wanted])
+        ordered = [
+            damage.with_first_anomaly(history, v, again) if (again := judge(v)) else v for v in verdicts
+        ]
+        minimal = minimise_witnesses(history, ordered, [CHECKERS[name]() for name in wanted])
+        verdicts = [
+            damage.explained(history, v, again, original) if (again := judge(v)) else v
+            for v, original in zip(minimal, verdicts, strict=True)
+        ]
     return dict(zip(wanted, verdicts, strict=True))
 
 

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar, cast
 import msgspec
 
 from sunder.history.history import History, Operation
+from sunder.history.op import GARBLED
 
 T = TypeVar("T")
 
@@ -317,7 +318,7 @@ def conclude(
     proofs = tuple(proofs)
     undecided = undecided or next((each.text for each in proofs if not each.is_met), "")
     if described:
-        valid, reason = Valid.INVALID, _reason(described, more)
+        valid, reason = Valid.INVALID, reason_of(described, more)
     else:
         valid, reason = (Valid.UNKNOWN, readable(undecided)) if undecided else (Valid.VALID, "")
     return Verdict(
@@ -339,11 +340,12 @@ def with_anomalies(verdict: Verdict, kept: Sequence[Anomaly]) -> Verdict:
         return verdict
     evidence = verdict.evidence | {"kinds": dict(Counter(each.kind for each in kept))}
     return msgspec.structs.replace(
-        verdict, anomalies=tuple(kept), more=0, reason=_reason(kept, 0), evidence=evidence
+        verdict, anomalies=tuple(kept), more=0, reason=reason_of(kept, 0), evidence=evidence
     )
 
 
-def _reason(anomalies: Sequence[Anomaly], more: int) -> str:
+def reason_of(anomalies: Sequence[Anomaly], more: int) -> str:
+    """Returns the reason of an invalid verdict. `more` is the number of anomalies that are not described."""
     others = len(anomalies) - 1 + more
     rest = f" (and {others:,} more {'anomaly' if others == 1 else 'anomalies'})" if others else ""
     return anomalies[0].sentence + rest
@@ -352,6 +354,7 @@ def _reason(anomalies: Sequence[Anomaly], more: int) -> str:
 OPERATIONS_MAX = 8
 CONTEXT_MAX = 2
 IDS_SHOWN_MAX = 6
+VALUE_MAX = 400
 
 Step = tuple[Operation, str]
 """An operation, and a short description of what it shows."""
@@ -392,6 +395,15 @@ def anomaly(
 
 
 def value_text(value: Any) -> str:
+    r"""Returns a value as part of a sentence. Text from a database may contain anything, so it is escaped and cut.
+
+    >>> print(value_text(7), value_text("a\tb"), value_text("long " * 100)[-30:])
+    7 'a\tb' ong long '... (500 characters)
+    """
+    if isinstance(value, str) and (len(value) > VALUE_MAX or not value.isprintable()):
+        return repr(value[:VALUE_MAX]) + (
+            f"... ({len(value):,} characters)" if len(value) > VALUE_MAX else ""
+        )
     return "nothing" if value is None else str(value) or "an empty text"
 
 
@@ -439,6 +451,18 @@ def unwritten(
         yield impossible_value(op, key, value, None, what=what)
     elif write.type == "fail":
         yield impossible_value(op, key, value, write, kind=kind, what=what)
+
+
+def garbled_answers(history: History, f: str) -> Iterator[Anomaly]:
+    """Finds reads with this name that returned text in place of a number."""
+    for op in history.select(f):
+        if op.complete and (error := op.complete.error or "").startswith(GARBLED):
+            shown = error.removeprefix(GARBLED)
+            read = f if op.key is None else f"{f} of {op.key}"
+            sentence = (
+                f"Phantom value: {read} (event {op.index}) shows {shown}, although clients wrote only numbers"
+            )
+            yield anomaly("phantom", op.key, sentence, [(op, f"shows {shown}")])
 
 
 def several_values(get: Operation) -> Anomaly:

@@ -28,6 +28,9 @@ real nodes, several reads run at the same time, so there are further readers wit
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
 
+GARBLED = "garbled answer: "
+"""The first words of the error of a read that returned text in place of a number. The answer follows."""
+
 NO_CONNECTION = "no connection"
 """The first words of the error of a failed operation, if its client has to connect again."""
 

@@ -14,11 +14,11 @@ SHORT_LIVED_MAX = 600
 def key_of(ctx: Context, i: int, options: Options) -> str:
     """Returns the key of an operation.
 
-    The next write of a key hides the loss of the previous one. So with `short_lived_seconds`, every second operation uses
+    The next write of a key hides the loss of the previous one. So with `short_lived_seconds`, two operations in three use
     a key such as `k3-17`, which clients soon abandon. Its last write must still be there at the end.
     """
     key = f"k{ctx.draw('key', i) % options.keys}"
-    if not options.short_lived_seconds or i % 2:
+    if not options.short_lived_seconds or ctx.draw("short-lived", i) % 3 == 0:
         return key
     operations = options.short_lived_seconds * options.rate
     lifetime = options.keys * max(4, math.ceil(operations / SHORT_LIVED_MAX))

@@ -39,7 +39,7 @@ def in_words(time: Agreement) -> str:
     >>> in_words(time)
     'within 2.5 s of the last heal'
     >>> in_words(msgspec.structs.replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
-    'never: 4 of the keys still differed 3 s after the last heal (limit: 1 s)'
+    'not within 3 s of the last heal: 4 of the keys still differed (limit: 1 s)'
     """
     limit = "" if time.limit_seconds is None else f" (limit: {_text(time.limit_seconds)})"
     if time.seconds is not None:
@@ -47,7 +47,7 @@ def in_words(time: Agreement) -> str:
     left, watched = time.curve[-1][1], _text(time.watched_seconds)
     if not left:
         return f"not confirmed within {watched} of the last heal{limit}"
-    return f"never: {left:,} of the {time.unit} still differed {watched} after the last heal{limit}"
+    return f"not within {watched} of the last heal: {left:,} of the {time.unit} still differed{limit}"
 
 
 def chart(time: Agreement) -> Markup:

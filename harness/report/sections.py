@@ -89,6 +89,7 @@ def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) ->
             ),
             None if cycle else _legend(anomaly),
             _operations(teller, operations, name),
+            el("p", f"The {teller.homes_text()}.", class_="hint") if teller.homes else None,
             el("p", not_minimal, class_="hint") if anomaly.unproven else None,
             el("a", "Show it on the timeline", href=f"#timeline&anomaly={position + 1}"),
         ]

@@ -26,6 +26,7 @@ async def read_final_state(session: Session, new_key: str) -> None:
     keys = [*dict.fromkeys([*final_keys(session), *filter(None, [new_key])])]
     for node in inspector.probes:
         if await inspector.ask("homes", node, keys=keys) is not None:
+            session.recorder.observe("quorums", dict(system.quorums))
             break
     await inspector.ask_all("hints", "replica", stage="quiet")
     await _read_each(session, await _read_through_every_node(session, keys))

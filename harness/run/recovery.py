@@ -72,7 +72,8 @@ async def _wait_for_nodes(session: Session) -> str:
         if formed and uses_new_key and not new_key and not late:
             new_key = await _use_new_key(session)
         recovered = formed and not late and await session.inspector.hints_delivered()
-        if recovered and system.converges:
+        has_limit = session.inspector.probes and test.settings.convergence_max_seconds
+        if recovered and (system.converges or has_limit):
             recovered = await session.inspector.differing_ranges() == set()
         in_a_row = in_a_row + 1 if recovered else 0
         if in_a_row >= 2 and world.now_ns() - began >= RECOVERY_NS_MIN:

@@ -91,6 +91,16 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
     return answer
 
 
+def has_text_for_number(method: str, answer: Any, workload: str) -> bool:
+    """Whether the value of a counter or a balance is text that is no number. Only the database can have made it up."""
+    found: Any = plain(answer) if isinstance(answer, str | bytes | dict) else None
+    if method == "balances" and isinstance(found, dict):
+        values = [*cast("dict[Any, Any]", found).values()]
+    else:
+        values = [found] if (method, workload) == ("read", "counter") else []
+    return any(isinstance(each, str) and not _NUMBER.fullmatch(each) for each in values)
+
+
 def modelled(method: str, arguments: Sequence[Any], answer: Any) -> Any:
     """Checks the answer of a method that a user's model describes. Any plain data is allowed, and the history records it
     unchanged.
@@ -126,6 +136,9 @@ DEEP = ["an answer that is nested too deeply"]
 
 _WRITTEN = re.compile(r"0|-?[1-9]\d{0,18}", re.ASCII)
 """Matches the numbers that clients write. Other digits stay text, because `7` and `007` may be two different ids."""
+
+_NUMBER = re.compile(r"[\s\d.+-]*")
+"""Matches text that a client may only have forgotten to convert, such as `5.0`."""
 
 
 def plain(answer: Any) -> Any:

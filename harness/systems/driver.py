@@ -23,9 +23,9 @@ from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, declared, option
 from sunder.harness.config.settings import UsageProblem
 from sunder.harness.systems.answers import Siblings as Returned
-from sunder.harness.systems.answers import WrongAnswer, checked, modelled
+from sunder.harness.systems.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.systems.properties import Property, Violated
-from sunder.history.op import NO_CONNECTION
+from sunder.history.op import GARBLED, NO_CONNECTION
 from sunder.workloads.body import Body, encode, id_of
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
@@ -319,6 +319,8 @@ class DriverConnection:
             # If the method has worked before, the database caused this answer, not a mistake in the client's code.
             if method not in self._understood:
                 raise
+            if has_text_for_number(method, returned, self._workload):
+                raise Indefinite(f"{GARBLED}{problem.shown}") from None
             if method != "read" or self._workload == "counter":
                 raise Indefinite(str(problem).partition(": change")[0]) from None
             return problem.shown  # no client has written this text, so the checkers will report it

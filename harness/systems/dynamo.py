@@ -64,6 +64,7 @@ class Dynamo(System):
         self._settings = settings
         self._options = o = own_options(settings, DynamoOptions)
         self.replicas = o.n
+        self.quorums = {name: getattr(o, name) for name in ("r", "w", "pr", "pw")}
         self.copies_min = o.copies_min(settings)
         # Nodes with different hash functions do not compare their trees, so their differences remain.
         self.converges = o.anti_entropy and not o.mixed_hashes
@@ -207,6 +208,8 @@ class Dynamo(System):
             "bound_seconds": settings.recovery_time_seconds,
             "comes_to_rest": o.anti_entropy,
         }
+        if o.mixed_hashes:
+            promised["same_hashes"] = False
         if settings.convergence_max_seconds is not None:
             promised["seconds_max"] = settings.convergence_max_seconds
         if o.reap_after_seconds <= settings.time_seconds + CLOCK_SKEW_SECONDS_MAX:

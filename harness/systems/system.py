@@ -63,6 +63,8 @@ class System(Protocol):
     # Some subclasses compute these attributes from the settings, in `__init__`.
     replicas: int | None = None
     """The number of home replicas of each key. None if every node has every key."""
+    quorums: Mapping[str, int] = {}
+    """The quorums of requests that do not set their own, such as `r` and `w`."""
     copies_min: int = 2
     """The minimum number of nodes that store an acknowledged write. Destructive faults hit fewer nodes than this, so
     that one copy remains."""

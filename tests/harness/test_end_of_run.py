@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import Any, ClassVar, cast
+from typing import Any, cast
 
 import pytest
 from virtual_world import VirtualWorld
 
-import sunder
-from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import Settings
-from sunder.harness.judging.verdicts import judge
 from sunder.harness.run.final_reads import read_final_state
 from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.recovery import recover
-from sunder.harness.systems.driver import DriverConnection
 from sunder.harness.worlds.simulator.draws import Draws
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
-from sunder.history.op import READER, Header, Op
+from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options
@@ -190,71 +185,6 @@ def test_replicas_that_clients_never_use_are_not_read() -> None:
     run = session(SlowWorld(0), asks_every_node=False)
     run.world.run(read_final_state(run, ""))
     assert len(recorded(run).client) == 2
-
-
-class Follower(sunder.Client):
-    """A client that always asks the leader n1. `holds` has the values that each node returns one after the other, or the
-    error that it raises."""
-
-    port = 1
-    follow_leader = "all"
-    holds: ClassVar[dict[str, list[Any]]] = {}
-
-    async def open(self, node: sunder.Node) -> None:
-        self.node = node.name
-
-    async def leader(self) -> bool:
-        return self.node == "n1"
-
-    async def read(self, key: str) -> Any:
-        held = self.holds[self.node]
-        found = held.pop(0) if len(held) > 1 else held[0]  # a replica that catches up changes its answers
-        if isinstance(found, Exception):
-            raise found
-        return found
-
-    async def write(self, key: str, value: int) -> None: ...
-
-
-READ_ONLY = [ConnectionRefusedError("this node does not serve reads")]
-
-
-@pytest.mark.parametrize("promised", [True, False], ids=["promised", "not promised"])
-@pytest.mark.parametrize(
-    ("n2", "n3", "valid", "reason"),
-    [
-        ([7], [7], Valid.VALID, ""),
-        ([5, 5, 5, 5, 7], [7], Valid.VALID, ""),
-        ([7], READ_ONLY, Valid.VALID, ""),
-        (READ_ONLY, READ_ONLY, Valid.UNKNOWN, "fewer than two nodes answered"),
-        ([7], [5], Valid.INVALID, "only n1 returned 7; only n3 returned 5"),
-        ([None], READ_ONLY, Valid.INVALID, "n1 and n2 still return different data for x"),
-    ],
-    ids=["equal", "late", "one refuses", "all refuse", "differs", "lost"],
-)
-def test_replicas_that_clients_never_ask_must_agree_if_the_database_promises_it(
-    n2: list[Any], n3: list[Any], valid: Valid, reason: str, promised: bool
-) -> None:
-    described = {"client": Follower, "replicas_agree": promised, "__module__": __name__}
-    system = type("Replicated", (sunder.System,), described)(Settings(workload="register", nodes=3))
-    Follower.holds = {"n1": [7], "n2": [*n2], "n3": [*n3]}
-    world = VirtualWorld()
-    run = session(world, guarantees=system.guarantees())
-    run.system = system
-
-    def client(process: str, node: str) -> Any:
-        # `reader` follows the leader.
-        to = sunder.Node(node if process != READER else "n1", "", 1)
-        return WORKLOADS["register"].client(DriverConnection(Follower, lambda _: to), process, Options())
-
-    run.client, run.test.workload = client, WORKLOADS["register"]
-    world.run(read_final_state(run, ""))
-    history = recorded(run)
-    assert {o.node for o in history.client} == {"n1"}
-    verdict = next(v for v in judge(history).checks if v.checker == "convergence")
-    assert (verdict.valid, verdict.judged) == (valid, promised)
-    assert reason in verdict.reason
-    assert ("n3, which did not answer all reads" in verdict.not_judged) is (n3 is READ_ONLY)
 
 
 def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:

@@ -1,0 +1,236 @@
+"""Finds the first damage in an invalid run on real nodes: when it began, which node differs, and which fault came before.
+
+One lost write can cause thousands of anomalies, and most of them involve healthy nodes too. This file asks the same checker
+again, with parts of the history:
+
+- The shortest beginning of the history that is invalid contains the first anomaly.
+- If the history is no longer invalid without the answers of one node, this node differs from the others.
+
+It changes only how anomalies are ordered and described, never the verdict.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.faults import description, name_of
+from sunder.checkers.overwrites import WRITES, found
+from sunder.checkers.registers import written
+from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import BUILT_IN, NEMESIS, PROBE
+
+Judge = Callable[[History], Verdict]
+
+JUDGE_BEGINNINGS = frozenset(
+    [
+        "linearizability",
+        "sequential",
+        "causal",
+        "sessions",
+        "transactions",
+        "watch",
+        "bank",
+        "lock",
+        "unique_ids",
+    ]
+)
+"""The checkers for which no later operation can make an invalid history valid."""
+
+DESTROYING = frozenset(
+    ["kill", "stop", "power", "wipe", "rollback", "rot", "fsync", "disk-full", "membership"]
+)
+"""The fault families after which a node may lack data that it had before."""
+
+READS = frozenset(["get", "read", "cas", "watch", "poll", "balances"])
+
+
+def applies(history: History) -> bool:
+    """Whether this is a run of a user's database, and small enough to be judged several times."""
+    header = history.header
+    return bool(history.phases) and header.system != BUILT_IN and header.world != "sim" and not history.large
+
+
+def with_first_anomaly(history: History, verdict: Verdict, judge: Judge) -> Verdict:
+    """Puts the anomaly first that became visible first."""
+    if len(verdict.anomalies) < 2:
+        return verdict
+    if verdict.checker not in JUDGE_BEGINNINGS:
+        # The final reads show these losses, so only the time of the write says which one came first.
+        heal = history.phases.get("heal", NEVER)
+
+        def written_at(anomaly: Anomaly) -> int:
+            return max((i for i in anomaly.proof if i < heal and anomaly.kind in LOST), default=NEVER)
+
+        first = min(verdict.anomalies, key=written_at)
+        return replace(verdict, anomalies=(first, *(each for each in verdict.anomalies if each is not first)))
+    first = min(verdict.anomalies, key=lambda each: _visible_at(history, each))
+    # Most checkers describe only some of their anomalies, so an earlier one may be missing.
+    low, high = 0, _visible_at(history, first)
+    while low < high < len(history):
+        middle = (low + high) // 2
+        earlier = judge(History(history.header, history.events[: middle + 1])).anomalies
+        if earlier:
+            first, high = min(earlier, key=lambda each: _visible_at(history, each)), middle
+        else:
+            low = middle + 1
+    others = [each for each in verdict.anomalies if each.proof != first.proof]
+    is_new = len(others) == len(verdict.anomalies)
+    anomalies = [first, *others][: len(verdict.anomalies)] if is_new else [first, *others]
+    if {each.kind for each in verdict.anomalies} - {each.kind for each in anomalies}:
+        anomalies = [first, *others]
+    more = max(0, verdict.more + len(verdict.anomalies) - len(anomalies))
+    return replace(verdict, anomalies=tuple(anomalies), more=more)
+
+
+def explained(history: History, verdict: Verdict, judge: Judge, original: Verdict) -> Verdict:
+    """Adds the node that differs and the fault before it to the first anomaly, and names lost writes as such.
+
+    `original` is the verdict before `with_first_anomaly`.
+    """
+    anomalies = [
+        _as_loss(history, each) if verdict.checker == "linearizability" else each
+        for each in verdict.anomalies
+    ]
+    kinds = Counter[str](verdict.evidence.get("kinds") or {})
+    kinds.update(each.kind for each in anomalies)
+    kinds.subtract(each.kind for each in verdict.anomalies)
+    node = _differing_node(history, judge, anomalies[0])
+    if node is None:  # the anomalies may have different causes, so the worst comes first
+        anomalies.sort(key=lambda each: each.kind not in LOST)
+    anomalies[0] = _with_cause(history, anomalies[0], node)
+    # Some checkers begin their reason with a summary.
+    summary = (
+        original.reason.partition(original.anomalies[0].sentence)[0]
+        if original.anomalies[0].sentence in original.reason
+        else ""
+    )
+    evidence = verdict.evidence | {"kinds": dict(+kinds)} | ({"differing_node": node} if node else {})
+    return replace(
+        verdict,
+        anomalies=tuple(anomalies),
+        reason=summary + reason_of(anomalies, verdict.more),
+        evidence=evidence,
+    )
+
+
+def _visible_at(history: History, anomaly: Anomaly) -> int:
+    """Returns the event with which the proof of an anomaly is complete."""
+    return max((op.index if op.end == NEVER else op.end for op in history.at(anomaly.proof)), default=NEVER)
+
+
+def _informs(op: Operation) -> bool:
+    """Whether an answer says more than that a write has succeeded."""
+    done = op.complete
+    if done is None or done.type != "ok":
+        return False
+    return op.f in READS or done.value not in (None, op.invoke.value) or bool(done.meta.keys() - {"returned"})
+
+
+def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | None:
+    """Returns the only node without whose answers there is no anomaly. At least two other nodes must have answered
+    after the first anomaly began, because of two nodes, either may be the wrong one."""
+    begin = min(first.proof, default=0)
+    answering = {op.node for op in history.client if op.node and op.index >= begin and _informs(op)}
+    if len(answering) < 3:
+        return None
+    suspects: list[str] = []
+    for node in sorted(answering):
+        events = [*history.events]
+        for op in history.client:
+            if op.node == node and _informs(op):
+                events[op.end] = replace(events[op.end], type="info", value=op.invoke.value, meta={})
+        if judge(History(history.header, events)).valid in (Valid.VALID, Valid.UNKNOWN):
+            suspects.append(node)
+    return suspects[0] if len(suspects) == 1 else None
+
+
+def _destroying_fault(history: History, nodes: set[str | None], begin: int, end: int) -> Operation | None:
+    """Returns the last fault between two events after which one of the nodes may lack data."""
+    for fault in reversed(history.nemesis):
+        meta, asked = fault.invoke.meta, description(fault)
+        if begin < fault.end and fault.index < end and fault.possible and not meta.get("heal"):
+            hit: list[Any] = [*(asked.get("nodes") or ()), asked.get("node")]
+            if str(meta.get("family")) in DESTROYING and any(node in hit for node in nodes - {None}):
+                return fault
+    return None
+
+
+def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly:
+    proof = [op for op in history.at(anomaly.proof) if op.process not in (NEMESIS, PROBE)]
+    if not proof:
+        return anomaly
+    begin, end, relation = proof[0].index, _visible_at(history, anomaly), "this followed"
+    if node is not None:
+        fault = _destroying_fault(history, {node}, -1, end)
+    elif anomaly.kind in LOST:
+        # A write is most likely lost soon after it was made, on the node that acknowledged it.
+        writes = [op for op in proof if not _informs(op)] or proof
+        fault = _first_destroying_fault(history, writes[-1], end)
+        if end > history.phases.get("heal", NEVER):  # it is unknown when the write was lost
+            relation = f"the next fault of {writes[-1].node} after the write was"
+    else:
+        fault = _destroying_fault(history, {op.node for op in proof}, begin, end)
+    said = [f"only {node} gives wrong answers"] if node else []
+    if fault is not None:
+        hit = description(fault).get("nodes") or [description(fault).get("node")]
+        said.append(
+            f"{relation} `{name_of(fault)} {' '.join(map(str, hit))}` at {fault.invoke.time / 1e9:.1f} s"
+        )
+    anomaly = replace(anomaly, sentence="; ".join([anomaly.sentence, *said]))
+    if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):
+        return anomaly
+    without = anomaly.without or ("",) * len(anomaly.witness)
+    rows = sorted(
+        [
+            *zip(anomaly.witness, anomaly.why, without, strict=True),
+            (fault.index, "the fault that may have caused this", ""),
+        ]
+    )
+    return replace(
+        anomaly,
+        witness=tuple(index for index, _, _ in rows),
+        why=tuple(why for _, why, _ in rows),
+        without=tuple(each for _, _, each in rows) if anomaly.without else (),
+        context=tuple(sorted([*anomaly.context, fault.index])),
+    )
+
+
+def _first_destroying_fault(history: History, write: Operation, end: int) -> Operation | None:
+    """Returns the first fault after a write that may have destroyed it on the node that acknowledged it."""
+    first = None
+    while earlier := _destroying_fault(history, {write.node}, write.index, end):
+        first, end = earlier, earlier.index
+    return first
+
+
+def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
+    """Calls a stale read a lost write if the write is gone for good.
+
+    This is so if a fault hit the node that had acknowledged the write, this node returned the older value afterwards,
+    and no node ever returned the newer value again.
+    """
+    if anomaly.kind != "stale-read":
+        return anomaly
+    if anomaly.sentence.startswith("Lost write"):  # the final reads prove it
+        return replace(anomaly, kind="lost")
+    *earlier, read = history.at(anomaly.proof) or [None]
+    if read is None or not anomaly.sentence.startswith("Stale read") or read.f not in ("get", "cas"):
+        return anomaly
+    ops = history.once(History.by_key).get(read.key, [])
+    reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
+    missed = {found(op) if op.f == "get" else written(op) for op in earlier} - {found(read)}
+    for write in (op for op in ops if op.f in WRITES and op.type == "ok" and written(op) in missed):
+        fault = _first_destroying_fault(history, write, read.end) if write.end < read.index else None
+        later = [op for op in reads if fault is not None and op.index > max(fault.index, write.end)]
+        forgotten = any(op.node == write.node and found(op) == found(read) for op in later)
+        if forgotten and not any(found(op) == written(write) for op in later if op.index >= read.index):
+            rest = anomaly.sentence.removeprefix("Stale read")
+            return replace(
+                anomaly,
+                kind="lost",
+                sentence=f"Lost write{rest}; no node ever returned the newer value again",
+            )
+    return anomaly

@@ -1,0 +1,110 @@
+"""An invalid run of a user's database names the first damage, the node that differs, the fault, and the raw answer."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import sunder
+from sunder.checkers.registry import check_all
+from sunder.checkers.verdict import Verdict
+from sunder.harness.systems.driver import DriverConnection
+from sunder.history.history import History
+from sunder.history.journal import MemoryJournal, read_journal
+from sunder.history.op import Header, Op
+from sunder.history.recorder import Recorder
+from sunder.history.text import parse
+from sunder.workloads import WORKLOADS
+from sunder.workloads.workload import Options
+
+
+def put(key: str, value: int, node: str) -> str:
+    return f"0 invoke put {value} key={key} node={node}\n0 ok put {value} key={key} node={node}\n"
+
+
+def get(key: str, value: int | None, node: str) -> str:
+    return f"1 invoke get key={key} node={node}\n1 ok get [{value or ''}] key={key} node={node}\n"
+
+
+def kill(node: str) -> str:
+    return f'nemesis invoke kill {{"nodes":["{node}"]}} family=kill\nnemesis ok kill {{"verified":true}}\n'
+
+
+def judged(*parts: str) -> Verdict:
+    header = Header(system="toy", world="docker", guarantees={"linearizability": True})
+    return check_all(parse("".join(["nemesis info phase safety\n", *parts]), header), ["linearizability"])[0]
+
+
+def test_a_write_that_its_node_has_forgotten_after_a_kill_is_a_lost_write() -> None:
+    verdict = judged(put("x", 1, "n1"), put("x", 2, "n1"), kill("n1"), get("x", 1, "n1"), put("x", 3, "n1"))
+    assert verdict.reason.startswith("Lost write: get of x (event 7) returned 1, although the put of 2")
+    assert "this followed `kill n1`" in verdict.reason
+    assert [(each.kind, count) for each, count in verdict.by_kind()] == [("lost", 1)]
+
+
+def test_a_write_that_comes_back_was_only_read_too_early() -> None:
+    verdict = judged(put("x", 1, "n1"), put("x", 2, "n1"), kill("n1"), get("x", 1, "n1"), get("x", 2, "n1"))
+    assert verdict.reason.startswith("Stale read")
+
+
+def test_the_headline_has_the_first_damage_and_the_node_that_differs() -> None:
+    keys = [f"k{i}" for i in range(30)]
+    verdict = judged(
+        *(put(key, 1, "n1") for key in keys),
+        kill("n2"),
+        kill("n3"),
+        *(get(key, None if node == "n2" else 1, node) for key in keys[::-1] for node in ("n1", "n2", "n3")),
+    )
+    assert verdict.reason.startswith("Stale read: get of k29 ")
+    assert "only n2 gives wrong answers; this followed `kill n2`" in verdict.reason
+    assert verdict.reason.endswith("(and 29 more anomalies)")
+
+
+def test_of_two_nodes_that_differ_neither_is_blamed() -> None:
+    verdict = judged(put("x", 1, "n1"), get("x", 1, "n1"), get("x", None, "n2"))
+    assert "only" not in verdict.reason
+
+
+GARBAGE = b"caf\xe9 \x1b[2J" + b" and more" * 500
+
+
+@pytest.mark.parametrize(
+    ("workload", "checker", "f", "good", "bad"),
+    [
+        ("register", "linearizability", "get", None, GARBAGE),
+        ("cas-register", "linearizability", "get", None, GARBAGE),
+        ("set", "set_full", "read", None, GARBAGE),
+        ("counter", "counter", "read", 1, GARBAGE),
+        ("bank", "bank", "balances", {"a": 1}, {"a": GARBAGE}),
+        ("queue", "queue", "dequeue", None, GARBAGE),
+    ],
+    ids=lambda each: each if isinstance(each, str) else "",
+)
+def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
+    workload: str, checker: str, f: str, good: Any, bad: Any
+) -> None:
+    answers = [good, bad]
+
+    async def answer(*_: Any) -> Any:
+        return answers.pop(0)
+
+    kind = type("Odd", (sunder.Client,), dict.fromkeys(("read", "balances", "dequeue"), answer))
+    journal = MemoryJournal(Header(system="toy", guarantees={checker: True}))
+    recorder = Recorder(journal, lambda: 0)
+
+    async def read_twice() -> None:
+        connection = DriverConnection(kind, lambda _: sunder.Node("n1", "", 1), workload=workload)
+        client = WORKLOADS[workload].client(connection, 0, Options())
+        for _ in range(2):
+            asked = recorder.invoke(client.prepare(Op(0, "invoke", f, "x")))
+            recorder.complete(await client.invoke(asked, recorder))
+        client.close()
+
+    asyncio.run(read_twice())
+    history: History = read_journal(journal.bytes())
+    [phantom] = [each for each in check_all(history, [checker])[0].anomalies if each.kind == "phantom"]
+    assert "xe9 \\x1b[2J and more" in phantom.sentence
+    assert phantom.sentence.isprintable()
+    assert len(phantom.sentence) < 600

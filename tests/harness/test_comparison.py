@@ -1,0 +1,175 @@
+"""After the heal, a user's database is read through every node until the nodes agree. The time is measured and judged."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, ClassVar, cast
+
+import pytest
+from virtual_world import VirtualWorld
+
+import sunder
+from sunder.checkers.registry import check_all
+from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.config.settings import Settings
+from sunder.harness.report import agreement
+from sunder.harness.run.final_reads import read_final_state
+from sunder.harness.run.inspection import Inspector
+from sunder.harness.run.recovery import recover
+from sunder.harness.systems.driver import DriverConnection
+from sunder.history.journal import MemoryJournal, read_journal
+from sunder.history.op import READER, Header, Op
+from sunder.history.recorder import Recorder
+from sunder.workloads import WORKLOADS
+from sunder.workloads.workload import Options
+
+WEAK = "no lost writes, converges within 10 s"
+
+Answers = Callable[[str, float], Any]
+"""Takes a node and the seconds since the heal. Returns the node's value of the key, or the error that it raises."""
+
+
+class Client(sunder.Client):
+    port = 1
+    answer: ClassVar[Callable[[str], Any]]
+
+    async def open(self, node: sunder.Node) -> None:
+        self.node = node.name
+
+    async def leader(self) -> bool:
+        return self.node == "n1"
+
+    async def read(self, key: str) -> Any:
+        found = type(self).answer(self.node)
+        if isinstance(found, Exception):
+            raise found
+        return found
+
+    async def write(self, key: str, value: int) -> None: ...
+
+
+def ended(
+    answers: Answers, promise: str, *, follow_leader: str = "none", **settings: Any
+) -> dict[str, Verdict]:
+    """Writes 5 and then 7, and runs the last phases of a test. Returns the verdicts of the checkers about data."""
+    world = VirtualWorld()
+    own = {
+        "answer": lambda node: answers(node, world.now_ns() / 1e9),
+        "promises": {"register": promise},
+        "follow_leader": follow_leader,
+    }
+    kind = type("Toy", (Client,), own)
+    chosen = Settings(workload="register", nodes=3, world="docker", **settings)
+    system: Any = type("Replicated", (sunder.System,), {"client": kind})(chosen)
+    header = Header(system="toy", workload="register", nodes=world.nodes, guarantees=system.guarantees())
+    journal = MemoryJournal(header)
+    recorder = Recorder(journal, world.now_ns)
+
+    def client(process: str, node: str) -> Any:
+        to = sunder.Node(node if process.startswith(f"{READER}-") else "n1", "", 1)
+        return WORKLOADS["register"].client(DriverConnection(kind, lambda _: to), process, Options())
+
+    async def nothing() -> None: ...
+
+    session: Any = SimpleNamespace(
+        world=world,
+        recorder=recorder,
+        journal=journal,
+        inspector=Inspector({}, cast("Any", world), recorder),
+        progress=None,
+        client=client,
+        nemesis=SimpleNamespace(record_state=nothing),
+        system=system,
+        parts=lambda: [session],
+        test=SimpleNamespace(
+            recovery_ns=30_000_000_000,
+            schedule=SimpleNamespace(keys=("x",)),
+            workload=WORKLOADS["register"],
+            settings=chosen,
+        ),
+    )
+
+    async def last_phases() -> None:
+        for value in (5, 7):
+            recorder.complete(
+                recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).completed("ok", value)
+            )
+        recorder.begin("recovery")
+        await recover(session)
+        recorder.begin("final")
+        await read_final_state(session, "")
+
+    world.run(last_phases())
+    names = [name for name in ("lost_writes", "convergence") if name in header.guarantees]
+    return {v.checker: v for v in check_all(read_journal(journal.bytes()), names)}
+
+
+def behind_until(seconds: float) -> Answers:
+    return lambda node, now: 5 if node == "n2" and now < seconds else 7
+
+
+def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -> None:
+    found = ended(behind_until(4), WEAK)
+    assert {verdict.valid for verdict in found.values()} == {Valid.VALID}
+    time = agreement.measured(found.values())
+    assert time is not None
+    assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
+    assert agreement.in_words(time).endswith("of the last heal (limit: 10 s)")
+    assert 'class="limit"' in agreement.chart(time)
+
+
+def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
+    found = ended(behind_until(14), WEAK)
+    assert found["lost_writes"].valid is Valid.VALID
+    assert found["convergence"].fails
+    assert "must agree within 10 s of the last heal, but agreed only after 14." in found["convergence"].reason
+    assert "n2 still differed from the other nodes on 1 of 1 keys" in found["convergence"].reason
+
+
+def test_the_option_limits_a_database_that_promises_no_convergence() -> None:
+    assert not ended(behind_until(4), "linearizable")["convergence"].judged
+    assert ended(behind_until(4), "linearizable", convergence_max_seconds=2)["convergence"].fails
+
+
+@pytest.mark.parametrize("follow_leader", ["none", "all"])
+def test_a_replica_that_never_catches_up_is_named_but_has_lost_no_write(follow_leader: str) -> None:
+    found = ended(behind_until(1e9), WEAK, follow_leader=follow_leader)
+    assert found["lost_writes"].valid is Valid.VALID
+    assert found["convergence"].fails
+    assert "n2 still returns other data for x than n1, n3" in found["convergence"].reason
+
+
+def test_a_difference_that_nobody_has_excluded_is_said_but_not_judged() -> None:
+    verdict = ended(behind_until(1e9), "no lost writes")["convergence"]
+    assert not verdict.judged
+    assert "replicas differ on 1 of 1 keys" in verdict.not_judged
+
+
+def test_a_write_that_no_node_shows_is_lost_although_the_nodes_agree() -> None:
+    found = ended(lambda node, now: 5, WEAK)
+    assert found["convergence"].valid is Valid.VALID
+    assert found["lost_writes"].fails
+    assert found["lost_writes"].reason.startswith("Lost write: `put 7` to x")
+
+
+def test_a_write_that_all_nodes_show_late_is_not_lost_but_its_delay_counts() -> None:
+    assert not any(v.fails for v in ended(lambda node, now: 5 if now < 6 else 7, WEAK).values())
+    found = ended(lambda node, now: 5 if now < 12 else 7, WEAK)
+    assert [name for name, verdict in found.items() if verdict.fails] == ["convergence"]
+
+
+def test_a_node_that_agrees_only_by_chance_does_not_converge() -> None:
+    turns = iter(range(10_000))
+    found = ended(lambda node, now: 5 if node == "n2" and next(turns) % 3 == 1 else 7, WEAK)
+    assert found["convergence"].valid is not Valid.VALID
+
+
+def test_standbys_that_refuse_reads_are_not_judged() -> None:
+    refused = ConnectionRefusedError("this node does not serve reads")
+    one = ended(lambda node, now: refused if node == "n3" else 7, WEAK, follow_leader="all")["convergence"]
+    assert one.valid is Valid.VALID
+    assert "n3, which did not answer all reads" in one.not_judged
+    both = ended(lambda node, now: 7 if node == "n1" else refused, WEAK, follow_leader="all")["convergence"]
+    assert both.valid is Valid.UNKNOWN
+    assert "fewer than two nodes answered" in both.reason
