@@ -186,18 +186,26 @@ def guaranteed(history: History, checker: str) -> dict[str, Any]:
 WORD_MAX = 100
 """The maximum length of a word in a sentence. Longer words are cut, since they are generated ids or keys."""
 
+SENTENCE_MAX = 2_000
+
+_CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
 _LONG = re.compile(rf"\S{{{WORD_MAX + 1},}}")
 
 
 def readable(sentence: str) -> str:
-    """Cuts very long words in a sentence.
+    """Cuts very long words and sentences, and escapes control characters, because they may come from a database.
 
     >>> readable("put " + "x" * 1000 + " is lost")
     'put xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx...(1000 characters) is lost'
     """
+    sentence = _CONTROL.sub(lambda found: repr(found[0])[1:-1], sentence)
     if len(sentence) <= WORD_MAX:
         return sentence
-    return _LONG.sub(lambda word: f"{word[0][:40]}...({len(word[0])} characters)", sentence)
+    sentence = _LONG.sub(lambda word: f"{word[0][:40]}...({len(word[0])} characters)", sentence)
+    if len(sentence) > SENTENCE_MAX:
+        kept = SENTENCE_MAX // 4
+        return f"{sentence[:kept]}...({len(sentence) - 2 * kept} more characters)...{sentence[-kept:]}"
+    return sentence
 
 
 def untested(*, read: object, changed: object) -> str:

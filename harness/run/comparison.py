@@ -37,8 +37,11 @@ PAUSE_SHARE = 0.05
 """The pause between two rounds, as a share of the time so far. It decides how exact the convergence time is."""
 
 CONFIRMATIONS = 2
-"""If agreement is promised, the number of rounds in which the nodes must agree on a key. A node that asks a random replica
-may agree by chance, so this number doubles whenever a key differs again."""
+"""If agreement is promised, the number of rounds in a row in which the nodes must agree on a key."""
+
+CONFIRMATIONS_AFTER_DIFFERENCE = 8
+"""The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
+whenever the key differs again."""
 
 
 def final_keys(session: Session) -> list[str]:
@@ -128,7 +131,9 @@ class Comparison:
                 )
             if over:
                 break
-            await world.sleep(max(PAUSE_NS_MIN, int((world.now_ns() - self._began_ns) * PAUSE_SHARE)))
+            confirms = not agreed and all(key.agreed for key in self._keys)
+            pause_ns = 0 if confirms else int((world.now_ns() - self._began_ns) * PAUSE_SHARE)
+            await world.sleep(max(PAUSE_NS_MIN, pause_ns))
         self._record_answers(with_errors=timed)
 
     def _end_ns(self) -> float:
@@ -167,7 +172,8 @@ class Comparison:
             )
             if key.differs:
                 self._differed_ns = began_ns
-                key.needed *= 2 if key.agreed and self._is_judged else 1
+                if self._is_judged:
+                    key.needed = max(CONFIRMATIONS_AFTER_DIFFERENCE, key.needed * (2 if key.agreed else 1))
                 key.agreed = 0
             elif len(got) == len(self._serving):
                 key.since_ns = key.since_ns if key.agreed else max(done.time for done in got.values())

@@ -107,4 +107,4 @@ def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
     [phantom] = [each for each in check_all(history, [checker])[0].anomalies if each.kind == "phantom"]
     assert "xe9 \\x1b[2J and more" in phantom.sentence
     assert phantom.sentence.isprintable()
-    assert len(phantom.sentence) < 600
+    assert len(phantom.sentence) < 1_100

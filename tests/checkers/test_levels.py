@@ -223,7 +223,7 @@ def test_a_write_is_lost_exactly_if_no_order_in_real_time_ends_with_the_final_va
     seen = set[bool]()
     for seed in range(400):
         history = random_history(Random(seed), {"lost_writes": "register"}, "x")
-        # Reads of clients add to the order, so leave them out here. The next test has them.
+        # Reads of clients add to the order, so leave them out.
         events = [e for e in history.events if e.f != "get" or e.process == "reader-x"]
         history = History(history.header, events)
         *writes, final = history.client
@@ -244,7 +244,9 @@ def is_sequential(history: History) -> bool:
         for op in left:
             if any(other.process == op.process and other.index < op.index for other in left):
                 continue
-            held = value_after(tuple(w for w in done if w.f != "get" and w.key == op.key))
+            writes = tuple(w for w in done if w.f != "get" and w.key == op.key)
+            # No database returns a write before its client has sent it.
+            held = None if writes and writes[-1].index > op.end else value_after(writes)
             if (op.f != "get" or op.value == held) and explains(
                 (*done, op), [o for o in left if o is not op]
             ):
