@@ -132,17 +132,22 @@ def _until_agreement(looks: list[Look], healed_ns: int) -> list[Look]:
 def _compare_digests(history: History, begin: int) -> Iterator[Look]:
     """Compares the latest digests of all nodes during the recovery.
 
-    A comparison uses each observation only once. Otherwise, an old digest could make a difference look longer.
+    A difference counts only after all nodes have been observed again. Otherwise, an old digest could make it look longer.
     """
     end = history.phases.get("final", len(history))
     looks = [o for o in history.observed("digest") if begin < o.index < end and o.node is not None]
     nodes = len({o.node for o in looks})
     last: dict[str | None, Operation] = {}
+    fresh, agreed = set[str | None](), False
     for look in looks if nodes > 1 else ():
         last[look.node] = look
-        if len(last) == nodes:
-            yield _compare(last, history)
-            last = {}
+        fresh.add(look.node)
+        if len(last) < nodes or (agreed and len(fresh) < nodes):
+            continue
+        compared = _compare(last, history)
+        if len(fresh) == nodes or not compared.differing:
+            yield compared
+            fresh, agreed = set[str | None](), not compared.differing
 
 
 def _compare(digests: dict[str | None, Operation], history: History) -> Look:

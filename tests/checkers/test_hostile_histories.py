@@ -167,7 +167,7 @@ def test_large_histories_are_validated_too(event: str) -> None:
         ],
         ({"durability": {"pw": -1}}, "durability", 'the header declares durability as {"pw":-1}, which is not valid: '),
         ({"sessions": {"quorum": 2}}, "sessions", 'the header declares sessions as {"quorum":2}, which is not valid: '),
-        ({"lost_writes": True}, "lost_writes", "the header declares lost_writes as true, which is not valid: "),
+        ({"lost_writes": 1}, "lost_writes", "the header declares lost_writes as 1, which is not valid: "),
         ({"convergence": {"after": "lunch"}}, "resurrection", 'the header declares convergence as {"after":"lunch"}'),
         ({"durability": {"w": []}}, "durability", 'the header declares durability as {"w":[]}, which is not valid: '),
     ],

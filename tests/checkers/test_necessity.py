@@ -21,6 +21,7 @@ from sunder.history.text import parse
 
 WHOLE = {
     "causal": "it judges operations as transactions",
+    "sequential": "it judges operations as transactions",
     "transactions": "a read names its writers, so a cycle alone proves it",
     "bank": "one or two reads prove it",
     "queue": "the operations on one message prove it",
@@ -40,6 +41,7 @@ WHOLE = {
 
 BY_THE_WHOLE = {
     "causal": "it judges operations as transactions",
+    "sequential": "it judges operations as transactions",
     ("counter", "too-high"): "of all adds that may have been counted none can be spared",
     ("counter", "no-sum"): "likewise",
 }

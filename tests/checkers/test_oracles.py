@@ -120,6 +120,7 @@ PROOFS = {
     "faults": Proof(oracles.faults, FAULTS, never=(Valid.INVALID,)),
 }
 WITHOUT = {
+    "sequential": "tests/checkers/test_levels.py compares it with a search of all orders",
     "causal": "test_causal.py compares it with a definition of its own",
     "transactions": "test_isolation.py compares it with an oracle of its own",
     "bank": "its definition is the sum of each read",

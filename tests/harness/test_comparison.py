@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, ClassVar, cast
@@ -10,8 +12,9 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.checkers.explanation import witness_lines
 from sunder.checkers.registry import check_all
-from sunder.checkers.verdict import Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import agreement
 from sunder.harness.run.final_reads import read_final_state
@@ -173,3 +176,64 @@ def test_standbys_that_refuse_reads_are_not_judged() -> None:
     both = ended(lambda node, now: 7 if node == "n1" else refused, WEAK, follow_leader="all")["convergence"]
     assert both.valid is Valid.UNKNOWN
     assert "fewer than two nodes answered" in both.reason
+
+
+def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() -> None:
+    def run(limit: str) -> sunder.Result:
+        faults = "- {at: 1s, fault: partition, between: [[n1], [n2, n3, n4, n5]]}"
+        options = {"hinted_handoff": False, "anti_entropy_interval": "3s"}
+        return sunder.run(
+            workload="register", time="3s", seed=1, faults=faults, options=options, convergence_max=limit
+        )
+
+    fast = run("20s")
+    time = agreement.measured(fast.checks)
+    assert fast.verdict is Valid.VALID
+    assert time is not None
+    assert 0 < time.differed_seconds < (time.seconds or 0)
+    assert "Slow convergence" in run(f"{time.differed_seconds / 2}s").sentence
+
+
+def test_a_witness_of_the_built_in_store_shows_quorums_and_home_replicas() -> None:
+    history = sunder.run(workload="register", time="1s", seed=1, nemesis="none", options={"w": 3}).history
+    put = next(history.select("put"))
+    lines = witness_lines(Anomaly(kind="a", key=put.key, sentence="", witness=(put.index,)), history)
+    assert f"to {put.key} (W=3) -> ok" in lines[0]
+    assert re.fullmatch(rf"home replicas of {put.key} at the end: n\d, n\d, n\d", lines[1])
+
+
+class Riak(sunder.Client):
+    """Keeps siblings in a dict. A context is the set of the values that a read returned."""
+
+    held: ClassVar[dict[str, set[int]]] = {}
+    clobbers = False
+
+    async def read(self, key: str) -> sunder.Siblings:
+        values = self.held.get(key, set())
+        return sunder.Siblings([str(value).encode() for value in values], frozenset(values))
+
+    async def write(self, key: str, value: int, context: frozenset[int] | None) -> None:
+        kept = set[int]() if self.clobbers else self.held.get(key, set()) - (context or set())
+        self.held[key] = kept | {value}
+
+
+@pytest.mark.parametrize("clobbers", [False, True])
+def test_a_write_gets_the_context_of_its_read_and_may_replace_only_these_values(clobbers: bool) -> None:
+    kind = type("Toy", (Riak,), {"held": {}, "clobbers": clobbers})
+    journal = MemoryJournal(Header(system="toy", guarantees={"lost_writes": "causal", "siblings": True}))
+    recorder, node = Recorder(journal, lambda: 0), sunder.Node("n1", "", 1)
+
+    async def play() -> None:
+        clients = [
+            WORKLOADS["register"].client(DriverConnection(kind, lambda _: node), i, Options()) for i in (0, 1)
+        ]
+        steps = [(0, "put", 1), (0, "get", None), (1, "put", 2), (0, "put", 3), (1, "get", None)]
+        for at, (i, f, value) in enumerate(steps):
+            asked = Op(i, "invoke", f, "x", value, meta={"final": True} if at == len(steps) - 1 else {})
+            recorder.complete(await clients[i].invoke(recorder.invoke(clients[i].prepare(asked)), recorder))
+
+    asyncio.run(play())
+    history = read_journal(journal.bytes())
+    lost, siblings = check_all(history, ["lost_writes", "siblings"])
+    assert history.client[-1].value == ([3] if clobbers else [2, 3])
+    assert [each.kind for each in (*lost.anomalies, *siblings.anomalies)] == ["clobbered"] * clobbers

@@ -124,7 +124,7 @@ def test_a_false_promise_is_reported_at_once(act: Act, kind: str) -> None:
 def test_a_report_says_what_each_node_had_stored() -> None:
     [broken] = reported(acknowledge)
     assert (broken.node, broken.key, broken.ids) == ("n1", "x", (1,))
-    assert broken.why == "no node has it (W=2)"
+    assert broken.why == "no node has it on disk (W=2)"
     assert sorted(broken.stored.values()) == ["5", "5", "5", "nothing", "nothing"]
 
 

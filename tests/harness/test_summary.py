@@ -373,3 +373,22 @@ def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outc
     assert [mark for mark in ("<", "![", "](", "://", "www.", "@here", "\n# All") if mark in text] == []
     assert [mark for mark in ("<!", "@here", "://", "](") if mark in exports.body(s, "")["text"]] == []
     assert message.code("a ` b") == "`` a ` b ``"
+
+
+def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
+    def took(seed: int, seconds: float, *, agreed: bool = True) -> CellResult:
+        return CellResult(
+            cell(seed), Answer(verdict=Valid.VALID, sentence="valid", convergence=(agreed, seconds))
+        )
+
+    night(outcomes, "aaa", took(1, 1.0))
+    found = told(outcomes, night(outcomes, "bbb", took(1, 4.0), took(2, 2.0), took(3, 30.0, agreed=False)))
+    assert [(each.agreed, each.seconds, each.seed) for each in found.convergence] == [
+        (False, 30, 3),
+        (True, 4, 1),
+    ]
+    assert 'convergence_seconds{campaign="nightly",system="dynamo"} 4' in exports.metrics(found)
+    pages.write(tmp_path, found, outcomes)
+    page = (tmp_path / "index.html").read_text()
+    assert "not within 30 s</a>" in page
+    assert "The longest convergence time of dynamo in each night. The highest column has 4 s." in page
