@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -40,6 +40,16 @@ CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release",
 """Methods whose return value does not matter, unless it is False."""
 
 
+class Siblings(NamedTuple):
+    """What `read` returns if the database keeps concurrent values of a key, as Dynamo and Riak do."""
+
+    values: Sequence[Any]
+    """The values, in any order. Leave out tombstones."""
+    context: Any = None
+    """Whatever the database needs to replace exactly these values, such as a vector clock. The client's next `write` or
+    `delete` of the key gets it."""
+
+
 class WrongAnswer(UsageProblem):
     """A method returned something of the wrong type. `shown` is the answer as text."""
 
@@ -53,6 +63,13 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
 
     Raises WrongAnswer if the method returned something of another type.
     """
+    if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
+        try:
+            return Siblings(msgspec.convert(plain(answer.values), list[Value]), answer.context)
+        except (msgspec.ValidationError, RecursionError):
+            raise _wrong_type(
+                method, arguments, answer, "siblings with a list of whole numbers or texts"
+            ) from None
     if method in CHANGES:
         return answer is not False
     if answer is False and method not in READS:
@@ -72,6 +89,16 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
     except (msgspec.ValidationError, TypeError):
         raise _wrong_type(method, arguments, answer, description) from None
     return answer
+
+
+def has_text_for_number(method: str, answer: Any, workload: str) -> bool:
+    """Whether the value of a counter or a balance is text that is no number. Only the database can have made it up."""
+    found: Any = plain(answer) if isinstance(answer, str | bytes | dict) else None
+    if method == "balances" and isinstance(found, dict):
+        values = [*cast("dict[Any, Any]", found).values()]
+    else:
+        values = [found] if (method, workload) == ("read", "counter") else []
+    return any(isinstance(each, str) and not _NUMBER.fullmatch(each) for each in values)
 
 
 def modelled(method: str, arguments: Sequence[Any], answer: Any) -> Any:
@@ -110,6 +137,9 @@ DEEP = ["an answer that is nested too deeply"]
 _WRITTEN = re.compile(r"0|-?[1-9]\d{0,18}", re.ASCII)
 """Matches the numbers that clients write. Other digits stay text, because `7` and `007` may be two different ids."""
 
+_NUMBER = re.compile(r"[\s\d.+-]*")
+"""Matches text that a client may only have forgotten to convert, such as `5.0`."""
+
 
 def plain(answer: Any) -> Any:
     """Turns text from the database into the values that clients wrote, because many databases store numbers as text.
@@ -119,7 +149,7 @@ def plain(answer: Any) -> Any:
     """
     match answer:
         case bytes() | bytearray():
-            return plain(answer.decode("utf-8", "replace"))
+            return plain(answer.decode("utf-8", "backslashreplace"))
         case str():
             return int(answer) if _WRITTEN.fullmatch(answer) else answer
         case list() | tuple():
