@@ -1,6 +1,8 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-CI runs all rows of the correct database, and the first row of each defect. `pytest -m nightly tests/fooling` runs the rest.
+CI runs all rows of the correct database, and the first row of each defect. These are the others:
+
+    pytest -n 4 --dist load -m nightly tests/fooling
 """
 
 import json
