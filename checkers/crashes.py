@@ -1,89 +1,260 @@
-"""Checks that no node's process exits unless a fault explains it.
+"""Checks that a node's process exits only if sunder ends it, and that every node serves clients after the faults.
 
-Clients of a cluster with a quorum do not notice if one node crashes. So the harness observes all processes during the run.
+Clients of a cluster with a quorum do not notice if one node crashes. So the harness records every exit, together with
+what it did to cause it.
 """
 
-from typing import Any, cast
+from collections.abc import Iterator
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from sunder.checkers.faults import description, seen_after
-from sunder.checkers.logs import Logs, Match
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude
-from sunder.history.cluster_state import OUT_OF_MEMORY, STARTING, STOPPED, read_state
-from sunder.history.history import NEVER, History, Operation
+from sunder.checkers import expected, logs
+from sunder.checkers.expected import Window
+from sunder.checkers.faults import evidence
+from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    how_often,
+    met,
+    unmet,
+)
+from sunder.history.alarms import Exit, Match, Processes
+from sunder.history.cluster_state import (
+    EXITED,
+    OUT_OF_MEMORY,
+    POD_DELETED,
+    STOPPED,
+    UNSEEN,
+    ClusterState,
+    read_state,
+)
+from sunder.history.history import History, Operation
 
-ENDS_WITH_THE_RESTART = frozenset({"kill", "stop", "power"})
-"""Families of faults that explain only one exit of a node. Once the node runs again, such a fault explains no further exit.
+T = TypeVar("T")
 
-All other faults, such as a wrong clock, may cause an exit much later, so they explain every later exit.
-"""
+FATAL_SIGNALS = {
+    f"exit status {128 + number}": f"SIG{name}"
+    for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
+}
+"""Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
+
+KILLED, TERMINATED = "exit status 137", "exit status 143"
 
 FROM_OUTSIDE = {
     "": "it is unknown why",
-    "exit status 137": "perhaps the machine had too little memory",
-    "exit status 143": "another program has stopped it",
+    KILLED: "perhaps the machine had too little memory",
+    TERMINATED: "another program has stopped it",
     OUT_OF_MEMORY: "give it more memory",
     STOPPED: "nothing else may stop nodes during a run",
+    POD_DELETED: "nothing else may delete pods during a run",
 }
-"""Exits that the kernel or another program causes, for example with SIGKILL (137) or SIGTERM (143). No process exits
-like this on its own. Maps each of these exits to a hint for the user."""
+"""Exits that the kernel or another program causes. Maps each of them to a hint for the user."""
+
+NEAR_NS = 10_000_000_000
+"""The maximum time from an alarm in the log until the exit that it explains."""
+
+EFFECT_NS = 5_000_000_000
+"""The maximum time from a call of a user's fault until the exit that it causes."""
+
+ENDING = ("kill", "stop", "power-loss", "wipe", "rollback", "rot", "damage", "leave", "replace")
+"""The faults that end processes."""
+
+
+class Seen(NamedTuple):
+    """An exit, and the observation that shows it."""
+
+    exit: Exit
+    look: Operation
 
 
 class Crashes:
     name = "crashes"
 
     def check(self, history: History) -> Verdict:
-        looks = {
-            o.index: (o, state) for o in history.observed("cluster-state") if (state := read_state(o.value))
-        }
-        if not looks:
-            return conclude(history, self, undecided="the nodes' processes were not observed")
-        running: dict[str, Operation] = {}
-        explained: dict[str, str] = {}
-        """The nodes whose exit a fault would explain, each with the family of the fault."""
-        injected: dict[str, int] = {}
-        """For each node, the event at which the injection of its last fault ended."""
-        dead: set[str] = set()
-        killed: list[str] = []
+        exits, down = _recorded(history) or _inferred(history)
+        for look in history.observed("absent"):
+            down = _converted(look, dict[str, str]) | down
+        try:
+            said = logs.scanned(history).matches
+        except Undecidable:  # an exit is a crash without its stack trace too
+            said = {}
         found: list[Anomaly] = []
-        events = sorted(
-            [*(look for look, _ in looks.values()), *(op for op in history.nemesis if op.possible)],
-            key=_moment,
-        )
-        for op in events:
-            if op.index not in looks:
-                if op.invoke.meta.get("heal"):
-                    # A node may exit while it starts, for example because the other nodes are not ready.
-                    injected |= {node: NEVER for node, seen in seen_after(op).items() if seen == STARTING}
-                else:
-                    hit = _nodes_hit(op, history.header.nodes)
-                    family = str(op.invoke.meta.get("family"))
-                    injected |= dict.fromkeys(hit, op.end)
-                    explained |= {
-                        node: family for node in hit if explained.get(node) in (None, *ENDS_WITH_THE_RESTART)
-                    }
-                continue
-            state = looks[op.index][1]
-            for node in history.header.nodes:
-                is_dead = state.processes.get(node) == "dead"
-                # Every run begins with all nodes running.
-                if (is_dead or node in state.restarts) and node not in dead and node not in explained:
-                    reason = state.restarts.get(node) or state.exits.get(node, "")
-                    said = _error_in_log(node, history)
-                    if said or reason not in FROM_OUTSIDE:
-                        found.append(_crash(node, running.get(node), op, reason, said))
-                    else:
-                        killed.append(f"{node} exited ({reason or 'no exit status'}): {FROM_OUTSIDE[reason]}")
-                if is_dead:
-                    dead.add(node)
-                elif node not in state.processes:
-                    running[node] = op
-                    dead.discard(node)
-                    if explained.get(node) in ENDS_WITH_THE_RESTART and op.index > injected[node]:
-                        del explained[node]
-        undecided = killed[0] if killed else ""
-        return conclude(history, self, found, undecided, evidence={"observations": len(looks)})
+        proofs: list[Proof] = []
+        excepted: list[str] = []
+        for node in history.header.nodes:
+            own = [each for each in exits if each.exit.node == node]
+            judged = _Node(history, node, said.get(node, []))
+            for seen in own:
+                judged.add(seen)
+            found += judged.crashes.values()
+            excepted += judged.excepted
+            proofs += [] if judged.crashes else [judged.proof(down.get(node))]
+        counts = {"exits": len(exits), **({"expected": [*dict.fromkeys(excepted)]} if excepted else {})}
+        return conclude(history, self, found, evidence=counts, proofs=proofs, not_judged=excepted)
+
+
+class _Node:
+    """Judges the exits of one node, in order of time."""
+
+    def __init__(self, history: History, node: str, matches: list[Match]) -> None:
+        self._history = history
+        self._node = node
+        self._matches = matches
+        self._windows = expected.windows(history, node)
+        self._previous: dict[str, Exit] = {}
+        """The latest exit of each program."""
+        self._doubts: list[str] = []
+        self._caused = 0
+        self.crashes: dict[str, Anomaly] = {}
+        """The first crash of each origin."""
+        self.excepted: list[str] = []
+
+    def add(self, seen: Seen) -> None:
+        ended, previous = seen.exit, self._previous.get(seen.exit.program)
+        self._previous[ended.program] = ended
+        if ended.how not in FATAL_SIGNALS and (ended.cause or _is_by_own_fault(self._history, ended)):
+            self._caused += 1
+            return
+        began_ns = previous.running_ns if previous else 0
+        said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
+        window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
+        alarm = _alarm_before(ended, said)
+        if window is not None:
+            self.excepted.append(f"an exit of {self._node}, {window}")
+        elif ended.how in FROM_OUTSIDE and (alarm is None or alarm.kind == "last"):
+            how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
+            self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({how}): {hint}")
+        else:
+            crash = _crash(self._history, seen, alarm)
+            self.crashes.setdefault(crash.origin, crash)
+
+    def proof(self, down: str | None) -> Proof:
+        name = f"node:{self._node}"
+        if self._doubts:
+            return unmet(name, self._doubts[0])
+        if down is not None:
+            return unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
+        caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
+        return met(name, "; ".join([f"{self._node} never crashed{caused}", *dict.fromkeys(self.excepted)]))
+
+
+def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
+    earliest_ns, latest_ns = match.between_ns or (begin_ns, end_ns)
+    return earliest_ns <= end_ns and min(begin_ns, end_ns - 1) <= latest_ns
+
+
+def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
+    return window.overlaps(ended.running_ns, ended.at_ns) and any(
+        window.is_named_in(each.text) and _may_be_between(each, window.begin_ns, ended.at_ns) for each in said
+    )
+
+
+def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
+    """Returns the alarm that explains an exit. If there is none, returns the last lines of the log."""
+    near = [each for each in said if _may_be_between(each, ended.running_ns - NEAR_NS, ended.at_ns)]
+    for kinds in (("assertion", "crash", "sanitizer"), ("thread",), ("last",)):
+        if found := [each for each in near if each.kind in kinds and each.line]:
+            return max(found, key=lambda each: (each.between_ns or (0, 0))[1])
+    return None
+
+
+def _is_by_own_fault(history: History, ended: Exit) -> bool:
+    """Whether a command of a user's fault has ended the process.
+
+    It must have run on this node just before. Any fault may send SIGKILL or SIGTERM. A clean exit counts only if the
+    fault says that it affects processes.
+    """
+    stopping = guarantee_of(history, Crashes.name, CrashGuarantee).stopping_faults
+    for op in history.nemesis:
+        is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
+        if op.f in ("custom", "end-custom") and op.possible and is_near:
+            clean = ("exit status 0", "", UNSEEN) if expected.family_of(op) in stopping else ()
+            is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
+            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
+                return True
+    return False
+
+
+def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
+    ended = seen.exit
+    who = f"{ended.program} on {ended.node}" if ended.program else ended.node
+    how = ", ".join(filter(None, (ended.how, FATAL_SIGNALS.get(ended.how))))
+    what = f"{who} exited{logs.when(ended.at_ns)}{f' ({how})' if how else ''}"
+    if alarm is None:
+        sentence = f"Crash: {what}, although sunder did not stop it"
+    elif alarm.kind == "last" and not alarm.where:
+        sentence = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
+    else:
+        sentence = f"Crash: {what}: {logs.quoted(alarm)}"
+    context = logs.last_fault(history, ended.at_ns)
+    found = anomaly(
+        "crash", None, sentence, [(seen.look, what)], context=context, obligation=f"node:{ended.node}"
+    )
+    return logs.with_trace(found, alarm) if alarm else found
+
+
+def _converted(look: Operation, kind: type[T]) -> T:
+    try:
+        return msgspec.convert(look.value, kind)
+    except msgspec.ValidationError as problem:
+        raise Undecidable(
+            f"the observation `{look.f}` (event {look.index}) is malformed: {problem}"
+        ) from None
+
+
+def _recorded(history: History) -> tuple[list[Seen], dict[str, str]] | None:
+    """Returns the exits that the harness has recorded, and the nodes that were down at the end."""
+    for look in history.observed("processes")[-1:]:
+        processes = _converted(look, Processes)
+        return [Seen(each, look) for each in processes.exits], processes.down
+    return None
+
+
+def _inferred(history: History) -> tuple[list[Seen], dict[str, str]]:
+    """Like `_recorded`, but uses the states of the cluster. Histories of earlier releases have only these."""
+    looks = [(o, state) for o in history.observed("cluster-state") if (state := read_state(o.value))]
+    if not looks:
+        raise Undecidable("the nodes' processes were not observed")
+    exits = [seen for node in history.header.nodes for seen in _exits_in_states(history, node, looks)]
+    dead = [node for node, state in looks[-1][1].processes.items() if state == "dead"]
+    return exits, dict.fromkeys(dead, EXITED)
+
+
+def _exits_in_states(
+    history: History, node: str, looks: list[tuple[Operation, ClusterState]]
+) -> Iterator[Seen]:
+    """Yields the exits of a node. A fault that ends processes is the cause of the next exit, but of no other."""
+    states = {look.index: state for look, state in looks}
+    starts = {op.index for op in expected.starts(history, node)}
+    faults = [
+        op for op in history.nemesis if op.possible and node in expected.nodes_hit(op, history.header.nodes)
+    ]
+    cause: Operation | None = None
+    is_dead, running_ns = False, 0
+    for op in sorted([*(look for look, _ in looks), *faults], key=_moment):
+        state = states.get(op.index)
+        if state is None:
+            if op.f in ENDING and not is_dead:
+                cause = op
+            elif op.index in starts or (op.f == "settle-ring" and evidence(op).get("verified")):
+                cause, is_dead, running_ns = None, is_dead and op.index not in starts, op.invoke.time
+            continue
+        was_dead, is_dead = is_dead, state.processes.get(node) == "dead"
+        if (is_dead or node in state.restarts) and not was_dead:
+            how = state.restarts.get(node) or state.exits.get(node, "")
+            why = cause.f if cause else ""
+            yield Seen(Exit(node=node, how=how, running_ns=running_ns, at_ns=op.end_ns, cause=why), op)
+            cause = None
+        elif node not in state.processes:
+            running_ns = op.invoke.time
+            # A node that leaves the cluster may exit later. All other faults have ended the process by now.
+            cause = cause if cause and (cause.f == "leave" or op.index < cause.end) else None
 
 
 def _moment(op: Operation) -> float:
@@ -91,39 +262,3 @@ def _moment(op: Operation) -> float:
     recorded after the fault's first event. The sort key puts it before the fault."""
     fault = op.meta.get("fault")
     return fault - 0.5 if op.meta.get("when") == "before" and isinstance(fault, int) else op.index
-
-
-def _nodes_hit(fault: Operation, nodes: tuple[str, ...]) -> list[str]:
-    """Returns the nodes that a fault names, including the ends of links. If it names none, returns all nodes, because
-    it may affect any of them."""
-    names: set[str] = set()
-    waiting: list[Any] = [description(fault)]
-    while waiting:
-        part = waiting.pop()
-        if isinstance(part, str):
-            names.add(part)
-        elif isinstance(part, dict):
-            waiting += [*cast("dict[Any, Any]", part), *cast("dict[Any, Any]", part).values()]
-        elif isinstance(part, list | tuple):
-            waiting += cast("list[Any]", part)
-    return [node for node in nodes if node in names] or list(nodes)
-
-
-def _crash(node: str, before: Operation | None, look: Operation, reason: str, said: str) -> Anomaly:
-    how = f" ({reason})" if reason else ""
-    log = f"; its log says: {said}" if said else ""
-    sentence = f"Crash: the process of {node} exited{how}, although no fault explains it{log}"
-    steps: list[Step] = [(before, f"{node} was running")] if before else []
-    return anomaly("crash", None, sentence, [*steps, (look, f"{node} had exited{how}")])
-
-
-def _error_in_log(node: str, history: History) -> str:
-    """Returns the most informative error in the node's log. Returns "" if there is none."""
-    for look in history.observed("logs"):
-        try:
-            lines = msgspec.convert(look.value, dict[str, list[Match]]).get(node, [])
-        except msgspec.ValidationError:
-            continue
-        if lines := [line for line in lines if line.kind in ("assertion", "crash")]:
-            return min(lines, key=lambda line: Logs.rank.index(line.kind)).text
-    return ""

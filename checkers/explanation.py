@@ -112,6 +112,9 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "logs":
             count = sum(len(matches) for matches in answer.values())
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
+        case "processes":
+            own = sum(not each.get("cause") for each in answer["exits"])
+            return f"{own} exit{'s' * (own != 1)} that sunder did not cause"
         case "exchanged":
             return f"{answer}"
         case "promise":
@@ -232,6 +235,7 @@ def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> 
     for op, (index, time, by, what) in zip(text.operations, rows, strict=True):
         lines.append(f"{index}  {time:>{widths[1]}}  {by:<{widths[2]}}  {what}".rstrip())
         lines += [f"{'':10}{text.why(op)}"] if text.why(op) else []
+    lines += [f"{'':10}| {line}".rstrip() for line in anomaly.trace]
     if not proof:
         return lines
     arrows = [f"{e.source:>6} -{e.name}-> {e.destination}" for e in anomaly.edges]

@@ -159,6 +159,27 @@ class PropertiesGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     """Things that should happen at least once, although not in every run."""
 
 
+class ExpectedExit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """An exit that is no bug, such as `ExpectedExit("disk-full", "No space left")`.
+
+    It is expected on the nodes that a fault of the family `fault` hits, during this fault and the node's next start.
+    The node's log must contain the text `log` at that time, in upper or lower case.
+    """
+
+    fault: str
+    log: Annotated[str, msgspec.Meta(pattern=r"\S.{2,}\S")]
+    after_seconds: Annotated[float, msgspec.Meta(ge=0, le=120)] = 0
+    """How long after the end of the fault the node may exit. For example, a node notices a pause only afterwards."""
+    any_node: bool = False
+    """Whether a fault on another node may cause the exit too."""
+
+
+class CrashGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    expected: tuple[ExpectedExit, ...] = ()
+    stopping_faults: tuple[str, ...] = ()
+    """The user's own faults that affect processes. Their commands may shut a node down."""
+
+
 class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seconds_max: Annotated[float, msgspec.Meta(gt=0)]
     """The maximum time without service after a fault."""
@@ -187,6 +208,7 @@ TERMS: dict[str, Any] = {
     "availability": bool,
     "outages": Literal[False] | OutageGuarantee,
     "logs": bool,
+    "crashes": bool | CrashGuarantee,
     "properties": PropertiesGuarantee,
 }
 """Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""
@@ -196,6 +218,7 @@ ALSO_READ: dict[str, tuple[str, ...]] = {
     "convergence": ("lost_writes",),
     "lost_writes": ("convergence",),
     "bank": ("transactions",),
+    "logs": ("crashes",),
 }
 """Maps a checker to the other checkers whose guarantees it also reads. For example, `convergence` reads the guarantee
 of `lost_writes`."""

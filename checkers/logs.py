@@ -1,114 +1,216 @@
-"""Looks for bugs in the nodes' logs: tracebacks, failed assertions, crashes, and unexplained disk errors.
+"""Checks that no node raised an alarm: a panic, a failed assertion, a dead thread, or the report of a sanitizer.
 
-After the run, the runner scans the logs and records its findings in the history, because some errors in background
-tasks show up only in the logs.
+After the run, the runner scans the logs and records its findings in the history (harness/run/alarms.py).
 """
 
 import re
-from typing import Literal
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 
+from sunder.checkers import expected
 from sunder.checkers.faults import description
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude
-from sunder.history.history import History, Operation
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Step,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    met,
+    unmet,
+)
+from sunder.history.alarms import STARTING_CLUSTER, Alarm, Match, Processes
+from sunder.history.history import NEVER, History, Operation
 
 DISK_FAULTS = frozenset({"fail-fsync", "fill-disk", "rot", "wipe", "rollback", "power-loss"})
-"""Faults that explain a later disk error on the same node."""
+"""Faults that explain a later disk error of the built-in store on the same node. It may find the damage much later."""
 
 LABELS = {
     "assertion": "Failed assertion",
     "crash": "Crash",
+    "sanitizer": "Error found by a sanitizer",
+    "race": "Data race",
+    "thread": "Dead thread",
+    "recovered": "Recovered panic",
     "traceback": "Unhandled exception",
     "disk": "Disk error without an injected fault",
 }
-_NUMBERS = re.compile(r"\d+")
-NODES_SHOWN_MAX = 6
+_VARYING = re.compile(r"\"[^\"]*\"|\b\w*\d[\w.:]*")
+"""Matches the parts of a message that differ from run to run: quoted values, numbers, ids and addresses."""
+
+ORIGIN_MAX = 120
 
 
-class Match(msgspec.Struct, frozen=True):
-    """A suspicious line in a node's log."""
+class Scan(NamedTuple):
+    """The observation `logs`."""
 
-    line: int
-    kind: Literal["assertion", "crash", "traceback", "disk"]
-    text: str
-    at_ns: int | None = None
-    where: str = ""
+    look: Operation
+    matches: dict[str, list[Match]]
+    left_out: dict[str, int]
+    """For each node, the number of alarms that were not recorded, because there were too many of their kind."""
+    unread: dict[str, str]
+    """The nodes whose logs could not be read completely, with the reasons."""
+    sometimes: dict[str, bool]
+    """Says for each `sometimes` and `reachable` of the Antithesis SDK whether it happened."""
+
+
+def scanned(history: History) -> Scan:
+    """Returns what was found in the logs. Raises Undecidable if the history does not say."""
+    for look in history.observed("logs")[-1:]:
+        try:
+            return Scan(
+                look,
+                msgspec.convert(look.value, dict[str, list[Match]]),
+                msgspec.convert(look.meta.get("left_out") or {}, dict[str, int]),
+                msgspec.convert(look.meta.get("unread") or {}, dict[str, str]),
+                msgspec.convert(look.meta.get("sometimes") or {}, dict[str, bool]),
+            )
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"the log scan (event {look.index}) is malformed: {problem}") from None
+    raise Undecidable("the nodes' logs were not scanned")
 
 
 class LogCounts(msgspec.Struct):
     nodes: int = 0
     """The number of nodes whose log was scanned."""
     matches: int = 0
+    """The number of recorded alarms."""
     excused: int = 0
-    """The number of disk errors that were caused by injected faults."""
+    """The number of alarms that an injected fault explains."""
     left_out: int = 0
-    """The number of matching lines that were not recorded. Only the first fifty lines of each kind are recorded for each node."""
+    """The number of alarms that were not recorded. Only the first fifty of each kind are recorded for each node."""
 
 
 class Logs:
     name = "logs"
-    rank = ("assertion", "crash", "traceback", "disk")
+    rank = get_args(Alarm)
 
     def check(self, history: History) -> Verdict:
-        looks = history.observed("logs")
-        if not looks:
-            return conclude(history, self, undecided="the nodes' logs were not scanned")
-        look = looks[-1]
+        scan = scanned(history)
+        counts = LogCounts(nodes=len(scan.matches), left_out=sum(scan.left_out.values()))
+        found: list[Anomaly] = []
+        proofs: list[Proof] = []
+        remarks: list[str] = []
+        for node in dict.fromkeys([*history.header.nodes, *scan.matches]):
+            alarms = [each for each in scan.matches.get(node, ()) if each.kind in self.rank]
+            alike, excepted = _sorted_out(history, node, alarms)
+            counts.matches += len(alarms)
+            counts.excused += len(alarms) - sum(map(len, alike))
+            found += [_anomaly(history, scan.look, node, each) for each in alike]
+            proofs += [] if alike else [_proof(scan, node, excepted)]
+            remarks += excepted
+        evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
+        if scan.sometimes:
+            evidence["never"] = [name for name, happened in scan.sometimes.items() if not happened]
+            evidence["happened"] = [name for name, happened in scan.sometimes.items() if happened]
+        remarks.append(_handled(scan))
+        return conclude(
+            history, self, found, counts=counts, evidence=evidence, proofs=proofs, not_judged=remarks
+        )
+
+
+def _sorted_out(history: History, node: str, alarms: list[Match]) -> tuple[list[list[Match]], list[str]]:
+    """Returns the alarms that count, in groups of the same origin. Also describes those that are expected."""
+    alike: dict[str, list[Match]] = {}
+    excepted: list[str] = []
+    windows = expected.windows(history, node) if alarms else []
+    for alarm in alarms:
+        between_ns = alarm.between_ns or (0, NEVER)
+        # Only the first line counts. The rest of a report may quote anything, such as earlier lines of the log.
+        window = next((w for w in windows if w.overlaps(*between_ns) and w.is_named_in(alarm.text)), None)
+        if window is not None:
+            excepted.append(f"an alarm of {node}, {window}")
+        elif alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _exited_early(history, node):
+            excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
+        elif alarm.kind != "disk" or not _had_disk_fault(history, node, alarm):
+            alike.setdefault(_origin(alarm), []).append(alarm)
+    return [*alike.values()], [*dict.fromkeys(excepted)]
+
+
+def _exited_early(history: History, node: str) -> bool:
+    for look in history.observed("processes")[-1:]:
         try:
-            said = msgspec.convert(look.value, dict[str, list[Match]])
-            more = msgspec.convert(look.meta.get("left_out") or {}, dict[str, int])
-        except msgspec.ValidationError as problem:
-            return conclude(
-                history, self, undecided=f"the log scan (event {look.index}) is malformed: {problem}"
-            )
-        struck = _disk_faults(history)
-        real = history.header.world != "sim"
-        counts = LogCounts(left_out=sum(more.values()))
-        alike: dict[tuple[str, str, str], list[tuple[str, Match]]] = {}
-        for node, matches in said.items():
-            counts.nodes += 1
-            for match in matches:
-                counts.matches += 1
-                # The clocks of real nodes may differ, so the order of the fault and the error proves nothing.
-                after = real or match.at_ns is None or struck.get(node, 0) <= match.at_ns
-                if match.kind == "disk" and node in struck and after:
-                    counts.excused += 1
-                else:
-                    text = _NUMBERS.sub("#", match.text)
-                    alike.setdefault((match.kind, text, match.where), []).append((node, match))
-        unseen = sorted(set(history.header.nodes) - set(said))
-        anomalies = [_anomaly(look, lines, history) for lines in alike.values()]
-        undecided = f"the log of {', '.join(unseen)} was not scanned" if unseen else ""
-        return conclude(history, self, anomalies, undecided, counts=counts)
+            exits = msgspec.convert(look.value, Processes).exits
+        except msgspec.ValidationError:  # the checker `crashes` reports this
+            break
+        return any(each.node == node and each.cause == STARTING_CLUSTER for each in exits)
+    return False
 
 
-def _disk_faults(history: History) -> dict[str, int]:
-    """Returns for each node the time of the first fault that may have damaged its disk."""
-    found: dict[str, int] = {}
-    for op in history.nemesis:
-        if op.f in DISK_FAULTS and op.possible:
-            for node in description(op).get("nodes") or ():
-                found[node] = min(found.get(node, op.invoke.time), op.invoke.time)
-    return found
+def _had_disk_fault(history: History, node: str, alarm: Match) -> bool:
+    # The clocks of real nodes may differ, so the order of the fault and the error proves nothing there.
+    at_ns = NEVER if history.header.world != "sim" or alarm.at_ns is None else alarm.at_ns
+    return any(
+        op.f in DISK_FAULTS
+        and op.possible
+        and node in (description(op).get("nodes") or ())
+        and op.invoke.time <= at_ns
+        for op in history.nemesis
+    )
 
 
-def _anomaly(look: Operation, lines: list[tuple[str, Match]], history: History) -> Anomaly:
-    node, first = lines[0]
-    at = "" if first.at_ns is None else f" at {first.at_ns / 1e9:.3f} s"
-    where = f" ({first.where})" if first.where else ""
-    nodes = list(dict.fromkeys(name for name, _ in lines))
-    more = ""
-    if len(lines) > 1:
-        others = f" on {', '.join(nodes[:NODES_SHOWN_MAX])}" if len(nodes) > 1 else ""
-        more = f" ({len(lines)} similar lines{others})"
-    sentence = f"{LABELS[first.kind]}: {node} logged{at}, line {first.line}: {first.text}{where}{more}"
-    steps: list[Step] = [(look, f"line {first.line} of the log of {node}: {first.text}")]
-    context: list[Step] = []
-    if first.at_ns is not None:
-        before = [
-            op for op in history.nemesis if op.invoke.time <= first.at_ns and not op.invoke.meta.get("heal")
-        ]
-        if before:
-            context.append((before[-1], "the last fault before this log line"))
-    return anomaly(first.kind, None, sentence, steps, context=context)
+def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
+    name = f"log:{node}"
+    if node in scan.unread:
+        return unmet(name, f"the log of {node} could not be read: {scan.unread[node]}")
+    if node not in scan.matches:
+        return unmet(name, f"the log of {node} was not scanned")
+    if excepted and scan.left_out.get(node):
+        return unmet(name, f"the log of {node} has too many alarms to tell whether all of them are expected")
+    return met(name, "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted]))
+
+
+def _handled(scan: Scan) -> str:
+    """Describes the exceptions that nodes have logged. Healthy databases log them when a connection is lost."""
+    found = [(node, each) for node, said in scan.matches.items() for each in said if each.kind == "exception"]
+    if not found:
+        return ""
+    node, first = found[0]
+    return f"errors that nodes logged and survived, such as line {first.line} of {node}: {first.text[:100]}"
+
+
+def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -> Anomaly:
+    first = alike[0]
+    place = f"line {first.line} of the log of {node}" if first.line else f"the Antithesis SDK on {node}"
+    more = f" ({len(alike)} times)" if len(alike) > 1 else ""
+    sentence = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quoted(first)}{more}"
+    context = [] if first.at_ns is None else last_fault(history, first.at_ns)
+    found = anomaly(first.kind, None, sentence, [(look, place)], context=context, obligation=f"log:{node}")
+    return with_trace(found, first)
+
+
+def when(at_ns: int | None) -> str:
+    """Returns a time as a part of a sentence.
+
+    >>> when(1_500_000_000), when(-1), when(None)
+    (' at 1.500 s', ' before the run', '')
+    """
+    return "" if at_ns is None else " before the run" if at_ns < 0 else f" at {at_ns / 1e9:.3f} s"
+
+
+def quoted(alarm: Match) -> str:
+    return f"{alarm.text} ({alarm.where})" if alarm.where else alarm.text
+
+
+def last_fault(history: History, at_ns: int) -> list[Step]:
+    """Returns the last fault before a time, as the context of an anomaly."""
+    earlier = [op for op in expected.harms(history) if op.invoke.time <= at_ns]
+    return [(op, "the last fault before it") for op in earlier[-1:]]
+
+
+def with_trace(found: Anomaly, alarm: Match) -> Anomaly:
+    """Adds the stack trace of an alarm to an anomaly, and the name of the bug."""
+    is_named = alarm.kind != "last" or alarm.origin
+    return msgspec.structs.replace(found, trace=alarm.trace, origin=_origin(alarm) if is_named else "")
+
+
+def _origin(alarm: Match) -> str:
+    """Names the bug that raised an alarm. The name is the same on every node and in every run.
+
+    >>> _origin(Match(1, "crash", 'panic: no member 8e9e05c5 at 10.0.0.2:80 for "k/a"'))
+    'crash/panic: no member # at # for #'
+    """
+    name = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
+    return f"{'crash' if alarm.kind == 'last' else alarm.kind}/{name.replace('/', ' ')[:ORIGIN_MAX]}"

@@ -74,8 +74,8 @@ PROMISES = {
     "availability": "every key can be read once the faults are over",
     "outages": "clients are served again soon after each fault",
     "staleness": "clients read recent data",
-    "logs": "no node logs a crash or a failed assertion",
-    "crashes": "no node exits unless a fault explains it",
+    "logs": "no node logs a panic, a failed assertion or another alarm",
+    "crashes": "no node exits unless sunder stops it, and every node comes back",
     "properties": "the properties that you have defined hold at every moment",
     "faults": "every requested fault has an effect",
 }

@@ -8,6 +8,8 @@ Process = Literal["paused", "dead", "unknown"]
 
 OUT_OF_MEMORY = "killed for lack of memory"
 STOPPED = "stopped by another program"
+POD_DELETED = "the pod was deleted"
+UNSEEN = "only the service manager knows the exit status"
 
 EXITED = "its process has exited"
 """The reason why a node does not serve clients if its process has exited and nothing will restart it."""
@@ -34,7 +36,7 @@ class ClusterState(msgspec.Struct, frozen=True, omit_defaults=True):
     processes: dict[str, Process] = {}
     """The state of each process that is not running normally. It is `unknown` if the machine did not answer."""
     exits: dict[str, str] = {}
-    """Says how dead processes exited, such as `exit status 134`, if the world knows it."""
+    """Says how dead processes exited. Only earlier releases record this and `restarts`; see history/alarms.py."""
     restarts: dict[str, str] = {}
     """The nodes that exited, and that another program has restarted since the last observation. Maps each node to how
     it exited, or to "" if this is unknown."""

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
     from sunder.checkers.models import Model as Model
     from sunder.checkers.verdict import Anomaly as Anomaly
     from sunder.checkers.verdict import Checker as Checker
@@ -55,6 +56,7 @@ if "SUNDER_VARIANT" in os.environ:
     __path__.insert(0, os.environ["SUNDER_VARIANT"])
 
 PUBLIC = {
+    "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.config.options": ("option",),

@@ -82,7 +82,7 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
     found = saved.results
     assert found is not None
     sentences = {
-        results.fingerprint(saved.settings.system, v.checker, a.kind): a.sentence
+        results.fingerprint(saved.settings.system, *results.signature(v.checker, a)): a.sentence
         for v in reversed(found.ordered)
         for a in reversed(v.anomalies)
     }
@@ -116,7 +116,7 @@ def group_alike(
     All failures with the same fingerprint belong to one bug. It is the first of these that exists:
 
     * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the cells with this fingerprint also show,
+    * a bug that more than half of the cells with this fingerprint also show, unless it comes from a stack trace,
     * a new bug.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
@@ -135,7 +135,9 @@ def group_alike(
             shown[finding.cell].add(finding.bug)
         else:
             rest[finding.fingerprint].append(finding)
-    for fingerprint, members in sorted(rest.items(), key=lambda item: -len(item[1])):
+    for fingerprint, members in sorted(
+        rest.items(), key=lambda item: (not results.is_alarm(item[0]), -len(item[1]))
+    ):
         together = Counter(
             bug
             for finding in members
@@ -146,6 +148,7 @@ def group_alike(
             or (known[bug].commit is None and known[bug].inherited <= untraced[fingerprint].inherited)
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
+        near = [] if results.is_alarm(fingerprint) else near  # a stack trace names its own bug
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
         # names this checker.

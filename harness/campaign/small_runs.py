@@ -98,8 +98,8 @@ class Shrinker:
         gc.enable()
         source = inputs.read(cell)
         until = time.monotonic() + limit_seconds(settings)
-        for failure in source.failures():
-            fingerprint = results.fingerprint(settings.system, *failure[:2])
+        for signature, failure in source.signatures().items():
+            fingerprint = results.fingerprint(settings.system, *signature)
             example = (settings.title, fingerprint)
             if example in self._shrunk or self._examples[fingerprint] >= EXAMPLES_MAX:
                 continue

@@ -148,15 +148,14 @@ def work(
 
 
 def situations(outcome: Outcome) -> dict[str, bool]:
-    """Returns the rare situations of the simulator and the `sometimes` properties of the user's client, and whether
+    """Returns the rare situations of the simulator and the `sometimes` of the user's client and database, and whether
     each occurred.
     """
-    found = (verdict.evidence for verdict in outcome.verdicts if verdict.checker == "properties")
-    defined = next(found, dict[str, Any]())
+    found = [verdict.evidence for verdict in outcome.verdicts if verdict.checker in ("properties", "logs")]
     return {
         **outcome.situations,
-        **dict.fromkeys(defined.get("never", ()), False),
-        **dict.fromkeys(defined.get("happened", ()), True),
+        **{name: False for each in found for name in each.get("never", ())},
+        **{name: True for each in found for name in each.get("happened", ())},
     }
 
 

@@ -3,13 +3,14 @@
 import os
 import shlex
 from collections.abc import KeysView, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
 from sunder.checkers.registry import PROMISES
-from sunder.checkers.verdict import LOST, PRECEDENCE, Valid, Verdict
+from sunder.checkers.verdict import LOST, PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.config.settings import BUILT_IN, Settings, UsageProblem
 from sunder.harness.judging import run_files
 from sunder.harness.judging.verdicts import LOSSES
@@ -22,6 +23,11 @@ T = TypeVar("T")
 
 FORMAT = "sunder-results"
 READABLE = range(1, run_files.VERSION + 1)
+
+ALARMS = "logs"
+
+AFTER_CRASH = ("availability", "outages")
+"""If a node has crashed, the failures of these checkers are its consequences, and no bugs of their own."""
 
 
 class Results(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +83,7 @@ def fingerprint(system: str, checker: str, kind: str) -> str:
     return "/".join((checker, kind, *([system] if system != BUILT_IN else [])))
 
 
-def severity(fingerprint: str) -> tuple[bool, bool, int]:
+def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
     """Returns a sort key that puts the worst kinds of failure first: lost data before all others, as in a report.
 
     >>> sorted(["sessions/stale-read", "siblings/unresolved", "durability/too-few-copies", "cart/lost/redis"], key=severity)
@@ -85,7 +91,7 @@ def severity(fingerprint: str) -> tuple[bool, bool, int]:
     """
     checker, kind = f"{fingerprint}/".split("/")[:2]
     place = [*PROMISES].index(checker) if checker in PROMISES else len(PROMISES)
-    return kind not in LOST, checker not in LOSSES, place
+    return kind not in LOST, checker not in LOSSES, checker not in (ALARMS, "crashes"), place
 
 
 def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:
@@ -98,9 +104,21 @@ def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
 
     If a replay gives one of these pairs again, it has reproduced the failure.
     """
-    failed = (v for v in verdicts if v.fails)
-    found = ((v.checker, kind) for v in failed for kind in ([a.kind for a in v.anomalies] or ["invalid"]))
-    return dict.fromkeys(found).keys()
+    failed = [v for v in verdicts if v.fails]
+    if any(v.checker == "crashes" for v in failed):
+        failed = [v for v in failed if v.checker not in AFTER_CRASH]
+    found = ([signature(v.checker, a) for a in v.anomalies] or [(v.checker, "invalid")] for v in failed)
+    return dict.fromkeys(chain(*found)).keys()
+
+
+def signature(checker: str, anomaly: Anomaly) -> tuple[str, str]:
+    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it."""
+    return (ALARMS, anomaly.origin) if anomaly.origin else (checker, anomaly.kind)
+
+
+def is_alarm(fingerprint: str) -> bool:
+    """Whether the database itself has named this failure, with a stack trace or a message."""
+    return fingerprint.startswith(f"{ALARMS}/")
 
 
 def traceback_of(verdicts: Sequence[Verdict]) -> str:

@@ -82,6 +82,7 @@ def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) ->
         )
         not_minimal = f"Some of these operations may not be needed for the proof: {anomaly.unproven}."
         inside = [
+            el("pre", "\n".join(anomaly.trace), class_="block", tabindex=0) if anomaly.trace else None,
             el("p", CYCLE, class_="hint") if cycle else None,
             el(
                 "div", diagram, class_="scroll", tabindex=0, role="group", aria_label="Picture of the witness"

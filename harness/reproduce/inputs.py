@@ -56,6 +56,15 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         """
         return [(verdict.checker, anomaly.kind, anomaly.key) for verdict, anomaly in self._anomalies()]
 
+    def signatures(self) -> dict[tuple[str, str], tuple[str, str, Any]]:
+        """Maps the signature of each failure that a campaign lists to its first anomaly, as in `failures`."""
+        listed = results.signatures(self.results.results if self.results else ())
+        found: dict[tuple[str, str], tuple[str, str, Any]] = {}
+        for verdict, anomaly in self._anomalies():
+            if (name := results.signature(verdict.checker, anomaly)) in listed:
+                found.setdefault(name, (verdict.checker, anomaly.kind, anomaly.key))
+        return found
+
     def anomaly(self, failure: tuple[str, str, Any]) -> Anomaly | None:
         """Returns the original run's anomaly with this checker, kind and key.
 

@@ -175,6 +175,11 @@ class FaultNemesis:
                 await self.world.sleep(HEAL_AGAIN_NS)
                 done = await self._inject(EndCustom(alive, heal.family))
 
+    async def start_again(self, nodes: tuple[str, ...]) -> None:
+        """Starts nodes that have exited by themselves, and waits until they serve clients."""
+        if nodes:
+            await self._inject(faults.Restart(nodes))
+
     async def record_state(self) -> None:
         """Records the state of all nodes and links. Does nothing while a fault is being injected."""
         if not self._turn.locked():

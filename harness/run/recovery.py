@@ -41,6 +41,10 @@ async def recover(session: Session) -> str:
     absent: dict[str, str] = {}
     late: set[str] = set()
     """The absent nodes that may still come back."""
+    if system.expected_exits and not session.inspector.probes:
+        # An operator starts a node that has exited as expected. The checker `crashes` decides whether it has.
+        exited = tuple(node for node, reason in (await world.absent()).items() if reason == EXITED)
+        await session.nemesis.start_again(exited)
     # A node that has just been restarted may need longer than the time that the user allows for the recovery.
     longest_ns = max(test.recovery_ns, world.restart_ns)
     while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):

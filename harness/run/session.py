@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.config.settings import UsageProblem
-from sunder.harness.run import configuration, log_lines, reseeding
+from sunder.harness.run import alarms, configuration, reseeding
 from sunder.harness.run.client_faults import ClientFaults
 from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.nemesis import FaultNemesis
@@ -30,6 +30,7 @@ from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.simulator.draws import Draws
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.harness.worlds.world import World
+from sunder.history.alarms import Match, Processes
 from sunder.history.journal import Journal, MemoryJournal
 from sunder.history.op import PROBE, Header, Process
 from sunder.history.recorder import Recorder
@@ -64,6 +65,8 @@ class Session:
     progress: Callable[[Progress], None] | None
     errors: list[str] = field(default_factory=list[str])
     """The errors of the harness, such as an exception in a client. The database did not cause them."""
+    processes: list[Processes] = field(default_factory=list[Processes])
+    """What had happened to the nodes' processes when the run ended. Empty until then."""
 
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:
@@ -79,6 +82,7 @@ class Session:
                     for node in self.world.nodes
                 ]
             yield
+            self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
         finally:
             for task in sampling:
                 task.cancel()
@@ -209,7 +213,7 @@ def record(
         errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
     else:
         errors += world.errors if isinstance(world, SimWorld) else ()
-        _record_log_lines(session)
+        _record_alarms(session)
     finally:
         session.journal.close()
         if session.metrics is not None:
@@ -230,12 +234,31 @@ def record(
     )
 
 
-def _record_log_lines(session: Session) -> None:
-    """Finds errors in the nodes' logs and records them in the history."""
-    logs = session.world.logs()
-    matches, left_out = log_lines.errors_in(
-        {node: logs[node] for node in sorted(session.world.nodes) if node in logs}
-    )
-    if matches:
-        more: dict[str, Any] = {"left_out": left_out} if left_out else {}
-        session.recorder.observe("logs", matches, **more)
+def _record_alarms(session: Session) -> None:
+    """Records the exits of the nodes' processes, and the alarms in their logs."""
+    world, system = session.world, session.system
+    exits = [each for seen in session.processes for each in seen.exits]
+    for seen in session.processes:
+        session.recorder.observe("processes", seen)
+    matches: dict[str, list[Match]] = {}
+    more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
+    for node in sorted(world.nodes):
+        output = world.output(node)
+        found = alarms.scan(
+            output,
+            began_ns=None if isinstance(world, SimWorld) else time_ns() - world.now_ns(),
+            strict=system.logs_only_bugs,
+            expected=[each.log for each in system.expected_exits if each.fault in session.test.families],
+            exits=[each for each in exits if each.node == node],
+        )
+        failed, sometimes = alarms.assertions(output.assertions)
+        matches[node] = [*found.matches, *failed[: alarms.MATCHES_MAX]]
+        if left_out := found.left_out + len(failed[alarms.MATCHES_MAX :]):
+            more["left_out"][node] = left_out
+        if output.problem:
+            more["unread"][node] = output.problem
+        more["sometimes"] |= {
+            name: has or more["sometimes"].get(name, False) for name, has in sometimes.items()
+        }
+    meta: dict[str, Any] = {name: each for name, each in more.items() if each}
+    session.recorder.observe("logs", matches, **meta)

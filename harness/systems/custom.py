@@ -42,8 +42,17 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.kubernetes.cluster import names_of_pods
 from sunder.harness.worlds.kubernetes.objects import names_in_manifest
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
-from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
-from sunder.harness.worlds.nodes.program import DIRECTORY, FOLDER, HOME, JARS, VERSION, Program, Ready
+from sunder.harness.worlds.nodes.node import ASSERTIONS, ENDED, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.program import (
+    DIRECTORY,
+    FOLDER,
+    HOME,
+    JARS,
+    SDK_OUTPUT,
+    VERSION,
+    Program,
+    Ready,
+)
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import concurrently
@@ -52,7 +61,7 @@ from sunder.history.generator import Generator
 from sunder.history.op import READER
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import FAMILIES, Evidence
+from sunder.nemeses.fault import FAMILIES, FAMILY, Evidence
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.requests import StoreWorkload
@@ -170,8 +179,8 @@ class System(system.System):
     standbys_serve: ClassVar[bool] = True
     """Whether nodes that do not lead accept connections. If this is False, a node without an open port counts as ready
     while another node leads. The client then needs a method `leader`."""
-    exits_by_design: ClassVar[str] = ""
-    """Why a node's process may exit although no fault hit this node. Empty if such an exit is a bug."""
+    log: ClassVar[str] = ""
+    """The log file of a database that `start` starts. By default, its standard error or the journal is read."""
     nodes_min: ClassVar[int] = 1
     """The smallest number of nodes that form a cluster."""
     start_seconds: ClassVar[float] = 300.0
@@ -235,7 +244,7 @@ class System(system.System):
 
         The program must stay in the foreground. Without an image, return a bash command. It runs in the folder that
         contains the node's `files`. If a node runs several programs, return a dict with the name and the command of
-        each. sunder then restarts each program that exits.
+        each. sunder then restarts each program that exits, and judges the exit.
         """
         return ""
 
@@ -375,10 +384,14 @@ class System(system.System):
         return {name: v for name, v in chosen if name in client.options or not hasattr(client, name)}
 
     def problems(self) -> Iterator[str]:
+        if problem := guarantees.problem_of_exits(self):
+            yield problem
+            return
         for kind, names, known in (
             ("workload", self.promises, WORKLOADS),
             ("fault", self.excluded_faults, FAMILIES),
             ("fault", self.survives, DAMAGES),
+            ("fault", [each.fault for each in self.expected_exits], FAMILY),
         ):
             yield from (
                 f"{self.name} names an {unknown(kind, each, known)}" for each in names if each not in known
@@ -504,6 +517,7 @@ class System(system.System):
         return Program(
             start=self.start if self.settings.world == "ssh" else "",
             stop=self.stop,
+            log=self.log,
             image=self.image,
             command=_together(command) if isinstance(command, Mapping) else command,
             environment={
@@ -721,9 +735,10 @@ System._options = declared(System)  # pyright: ignore[reportPrivateUsage]
 
 
 def _together(commands: Mapping[str, str]) -> str:
-    """Returns a shell command that runs several programs. It restarts each program that exits."""
+    """Returns a shell command that runs several programs. It records each exit, and starts the program again."""
     kept = (
-        f"while :; do ( {command} ); echo {shlex.quote(name)} ended with status $?, and starts again; sleep 1; done &"
+        f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "
+        f"echo $? {shlex.quote(name)} >>{ENDED}; sleep 1; done &"
         for name, command in commands.items()
     )
     return "\n".join([*kept, "wait"])

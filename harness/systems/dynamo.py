@@ -15,10 +15,12 @@ from urllib.parse import quote
 
 import msgspec
 
+from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.systems import http, rare_branches
 from sunder.harness.systems.dynamo_options import DynamoOptions
+from sunder.harness.systems.guarantees import of_nodes
 from sunder.harness.systems.membership import RingNemesis
 from sunder.harness.systems.probe import BUCKET, Probe
 from sunder.harness.systems.system import System, own_options
@@ -54,6 +56,12 @@ CLIENT_TIMEOUT_NS = 2_000_000_000
 class Dynamo(System):
     """The built-in store."""
 
+    logs_only_bugs = True
+    expected_exits = tuple(
+        ExpectedExit(fault, log)
+        for fault in ("fsync", "disk-full")
+        for log in ("the log is broken", "left the log in doubt")
+    )
     name: ClassVar[str] = BUILT_IN
     sentence: ClassVar[str] = "The built-in Dynamo-style store."
     packages: ClassVar[tuple[str, ...]] = ()
@@ -168,7 +176,7 @@ class Dynamo(System):
 
     def guarantees(self) -> dict[str, Any]:
         o, settings, families = self._options, self._settings, set(self._settings.families)
-        promised: dict[str, Any] = {"availability": True, "logs": True}
+        promised: dict[str, Any] = {"availability": True, **of_nodes(self, settings.families)}
         if o.mode == "siblings":
             promised |= {
                 "lost_writes": "causal",

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY, TERMS
+from sunder.checkers.guarantees import (
+    CONSISTENCY_LEVELS,
+    HAVE_CONSISTENCY,
+    TERMS,
+    CrashGuarantee,
+    ExpectedExit,
+)
 from sunder.checkers.models import MODELS
 from sunder.checkers.transactions.levels import LEVELS
 from sunder.harness.systems.properties import properties_of
+from sunder.harness.systems.system import System as AnySystem
+from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads import WORKLOADS
 from sunder.workloads.several import Several
 
@@ -26,9 +35,7 @@ def of(system: System) -> dict[str, Any]:
     if isinstance(workload, Several):
         several = [of(system.only(part.name)) for part in workload.parts]
         return {checker: terms for each in several for checker, terms in each.items()}
-    found: dict[str, Any] = {"availability": True}
-    if not system.exits_by_design:
-        found["crashes"] = True
+    found: dict[str, Any] = {"availability": True, **of_nodes(system, system.settings.families)}
     if system.compares_replicas:  # without the promise, differences are only measured
         found["convergence"] = {"after": "replication"} if system.replicas_agree else False
     kinds: dict[str, dict[str, str]] = {}
@@ -43,6 +50,31 @@ def of(system: System) -> dict[str, Any]:
     if workload.name == "set" and system.promises.keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
+
+
+def of_nodes(system: AnySystem, families: Sequence[str]) -> dict[str, Any]:
+    """Returns what every system promises about its processes and logs in a run with these faults."""
+    own = [name for name in families if name in FAMILY and name not in FAMILIES]
+    terms = CrashGuarantee(
+        expected=tuple(each for each in system.expected_exits if each.fault in families),
+        stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
+    )
+    return {"logs": True, "crashes": msgspec.to_builtins(terms) or True}
+
+
+def problem_of_exits(system: System) -> str:
+    """Says what is wrong with the exits that a user's class expects, or returns ""."""
+    example = '`expected_exits = (sunder.ExpectedExit("disk-full", "No space left"),)`'
+    if hasattr(system, "exits_by_design"):
+        return f"`exits_by_design` no longer excuses exits: name the fault and the log's text in {system.name}, such as {example}"
+    try:
+        checked = msgspec.convert(msgspec.to_builtins(system.expected_exits), tuple[ExpectedExit, ...])
+    except (msgspec.ValidationError, TypeError):
+        checked = None
+    if checked != system.expected_exits:
+        needs = "a fault, a text of at least 4 characters, and at most 120 `after_seconds`"
+        return f"each expected exit of {system.name} needs {needs}: write {example}"
+    return ""
 
 
 def _terms(system: System, checker: str) -> Any:

@@ -99,6 +99,7 @@ class Members:
             raise ValueError(f"{name} has already left the cluster")
         self._stages[name] = "leaving"
         self._cluster.unusable.add(name)
+        self._cluster.running(name).is_dismissed = True
         try:
             await self._ask(self._system.leave, name)
             await self._ask(partial(self._confirm, is_member=False), name)
@@ -129,6 +130,7 @@ class Members:
             addresses = {each: self._cluster.running(each).address for each in [*members, name]}
             await running.change(self._system.program_to_join(name, addresses, self._changes))
             await running.launch()
+            running.is_dismissed = False
             running.has_left = False  # only now, or a restart at this moment would start the node twice
             # From now on, the other nodes may rely on votes or data that this node has stored, so its disk must not be
             # emptied again.

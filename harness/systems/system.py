@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 import msgspec
 
+from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Settings
 from sunder.harness.systems.probe import Probe
@@ -57,6 +58,11 @@ class System(Protocol):
     """The default time between bursts of faults. Slow systems need a longer time to recover."""
     last_read_seconds: ClassVar[float] = 10.0
     """The maximum time from the recovery until all keys are readable."""
+
+    expected_exits: ClassVar[tuple[ExpectedExit, ...]] = ()
+    """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
+    logs_only_bugs: ClassVar[bool] = False
+    """Whether every traceback and every disk error in a log is an alarm. Most databases also log harmless ones."""
 
     # Some subclasses compute these attributes from the settings, in `__init__`.
     replicas: int | None = None

@@ -12,6 +12,7 @@ from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Help, Settings
 from sunder.harness.systems import http
+from sunder.harness.systems.guarantees import of_nodes
 from sunder.harness.systems.system import System, own_options
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.world import Transport
@@ -61,6 +62,7 @@ class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
 class Txdb(System):
     """A cluster of txdb in which every node is a member."""
 
+    logs_only_bugs = True
     name: ClassVar[str] = "txdb"
     sentence: ClassVar[str] = (
         "A small transactional database with a choice of isolation levels; runs in the simulator."
@@ -121,7 +123,7 @@ class Txdb(System):
         level = self._options.isolation if promised == "same" else promised
         return {
             "availability": True,
-            "logs": True,
+            **of_nodes(self, ()),
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }

@@ -123,6 +123,11 @@ class Processes:
         )
 
 
+def sent(signal: Signal) -> str:
+    """Returns the cause of an exit after this signal."""
+    return f"sunder sent SIG{signal}"
+
+
 def mechanisms(signals: Mapping[Signal, str]) -> dict[str, str]:
     """Describes how each family of process faults is injected. `signals` describes how each signal is sent."""
     return {

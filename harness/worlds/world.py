@@ -1,10 +1,11 @@
 """Defines worlds. A world runs the nodes, provides time and connections for clients, and injects faults."""
 
-from collections.abc import Awaitable, Coroutine
-from typing import Any, Protocol
+from collections.abc import Awaitable, Coroutine, Sequence
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
+from sunder.history.alarms import Processes
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER
 from sunder.nemeses.client import ClientFault, ClientLinkFault
@@ -63,6 +64,26 @@ class Diagnosis(msgspec.Struct, frozen=True):
 
 BY_THE_SYSTEM = Support("membership", "POST to /admin/join, /admin/leave or /admin/replace on a member")
 """Membership changes are requests to the system under test. The world only provides the spare nodes."""
+
+
+class Written(NamedTuple):
+    """Says when the lines of a log were written, from the line with the index `line` until the next `Written`."""
+
+    line: int
+    earliest_ns: int
+    latest_ns: int
+
+
+class Output(NamedTuple):
+    """Everything that a node has written."""
+
+    text: str
+    """The log."""
+    times: Sequence[Written] = ()
+    assertions: Sequence[tuple[str, int, int]] = ()
+    """The lines of the Antithesis SDK, each with the earliest and the latest time at which it was written."""
+    problem: str = ""
+    """Why the log could not be read completely."""
 
 
 class World(Protocol):
@@ -136,6 +157,17 @@ class World(Protocol):
 
     def logs(self) -> dict[str, str]:
         """Each node's log so far. The logs are complete after `stop`."""
+        ...
+
+    def output(self, node: str) -> Output:
+        """Returns a node's log with the times of its lines. Call this after `stop`."""
+        ...
+
+    async def processes(self, *, recovered: bool) -> Processes:
+        """Returns all exits so far. If the nodes should have `recovered`, also finds those that do not serve clients.
+
+        Does not affect a simulated run.
+        """
         ...
 
     def run(self, main: Coroutine[Any, Any, Any]) -> Any:

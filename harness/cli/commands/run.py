@@ -385,7 +385,7 @@ def print_result(
     if cost := costs.measured(found.results):
         screen.out(f"down     {costs.in_words(cost)}")
     for verdict in found.results:
-        if verdict.checker == "properties" and (never := verdict.evidence.get("never")):
+        if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")
     if settings.mutant is not None:
         caught = "was found" if found.verdict is Valid.INVALID else "was not found by this run"

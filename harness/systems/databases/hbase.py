@@ -70,7 +70,6 @@ class Hbase(sunder.System):
     excluded_faults = {
         "power": "this database acknowledges a write as soon as several nodes have it in memory"
     }
-    exits_by_design = "a region server exits if it loses its connection to ZooKeeper or to the master"
     nodes_min = 3
     protected = ("n1",)
     nemesis_interval_seconds = 30.0

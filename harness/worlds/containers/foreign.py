@@ -32,13 +32,13 @@ from sunder.harness.worlds.containers.engine import (
     open_engine,
     start_command,
 )
-from sunder.harness.worlds.containers.node import ContainerNode, address_of
+from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode, address_of
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.agents import guard
 from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady
-from sunder.harness.worlds.nodes.program import FOLDER, HOME, Program
-from sunder.harness.worlds.nodes.provider import pack
+from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
+from sunder.harness.worlds.nodes.provider import archive, pack
 from sunder.harness.worlds.processes import concurrently
 from sunder.harness.worlds.world import Support
 
@@ -96,7 +96,7 @@ class ForeignContainers(Containers):
         """The logs of containers that an upgrade has replaced."""
         self._data = data
         self._data_mb = data_mb
-        self._began = int(time.time())
+        self._began_ns = time.time_ns()
 
     def support(self, family: str) -> Support:
         if family not in Disks.families:
@@ -147,7 +147,7 @@ class ForeignContainers(Containers):
         with open_engine() as client:
             api: Any = client.api
             old = self._ids[node]
-            self._earlier_logs[node] = self._earlier_logs.get(node, b"") + api.logs(old, since=self._began)
+            self._earlier_logs[node] = self._log_of(api, node)
             api.rename(old, f"sunder-{self.run_id}-{node}-{len(self._earlier_logs[node])}")
             service = _service(node, program)
             options = {**service.options, "volumes_from": [old]}
@@ -160,20 +160,31 @@ class ForeignContainers(Containers):
             return made
 
     async def collect(self, node: str) -> None:
-        def copy() -> None:
-            with open_engine() as client, part_file.open("wb") as file:
-                file.write(self._earlier_logs.get(node, b""))
-                for part in client.api.logs(self._ids[node], stream=True, follow=False, since=self._began):
-                    file.write(part)
+        def read() -> bytes:
+            with open_engine() as client:
+                return self._log_of(client.api, node)
 
-        # Copy the log to a temporary file first, because the thread may continue to write after a timeout.
-        part_file = self.log(node).with_suffix(".part")
         if node in self._ids:
             try:
-                await call_async(COPY_S, copy)
-                part_file.rename(self.log(node))
+                self._save_log(node, await call_async(COPY_S, read), self._began_ns if self._running else 0)
             except (docker.errors.DockerException, DockerProblem) as trouble:
+                self.unread[node] = str(trouble)
                 self.log(node).write_text(f"the engine could not read this log: {trouble}\n")
+
+    def _log_of(self, api: Any, node: str) -> bytes:
+        """Returns what the node's containers have printed, with a time before each line."""
+        since = self._began_ns // 10**9 if self._running else None
+        return self._earlier_logs.get(node, b"") + api.logs(self._ids[node], timestamps=True, since=since)
+
+    def _make(self, client: Engine, image: str, service: Service) -> str:
+        """Also gives each node a file for the Antithesis SDK, if its files can be changed."""
+        environment = service.options.get("environment") or {}
+        if service.name not in self._nodes or service.options.get("read_only") or SDK_OUTPUT in environment:
+            return super()._make(client, image, service)
+        options = {**service.options, "environment": {**environment, SDK_OUTPUT: SDK_FILE}}
+        made = super()._make(client, image, msgspec.structs.replace(service, options=options))
+        client.api.put_archive(made, "/", archive({SDK_FILE: b""}, 0o666))
+        return made
 
     def release(self) -> None:
         guards, self._guards = self._guards, []

@@ -6,12 +6,17 @@ enters the node's network namespace.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import io
+import tarfile
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 import docker.errors
 
+from sunder.checkers.crashes import FATAL_SIGNALS
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     ContainerShell,
@@ -19,11 +24,16 @@ from sunder.harness.worlds.containers.engine import (
     call_async,
     open_engine,
 )
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import POLL_S_MAX, NotReady, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import VERSION, Program
-from sunder.harness.worlds.nodes.remote import NodeProblem, Reply
+from sunder.harness.worlds.nodes.remote import Reply
 from sunder.harness.worlds.processes import Signal, State
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
+
+SDK_FILE = "/sunder-assertions.jsonl"
+"""The file in a container to which the Antithesis SDK writes. The SDK empties it at each start."""
+
+EVENT_ATTEMPTS = 3
 
 HARMLESS = ("1", "10", "12")
 """The numbers of SIGHUP, SIGUSR1 and SIGUSR2, which usually tell a program to read its settings or to open its logs again."""
@@ -48,6 +58,12 @@ class ContainerNode(RunningNode):
         self.container = container
         self.replace_container: Callable[[Program], Awaitable[str]] | None = None
         """A function that replaces the stopped container with one for another program, and returns the new id."""
+        self._exited_ns = time.time_ns()
+        """The time of the last known exit, by the engine's clock."""
+        self._began = self._exited_ns // 10**9
+        self._unrecorded: list[str] = []
+        """Says how the container exited, for each known exit that is not in `exits` yet."""
+        self._seen_lines: set[tuple[int, str]] = set()
         super().__init__(name, address, ContainerShell(name, client, helper, self._enter), program)
 
     def _enter(self) -> list[str]:
@@ -84,17 +100,18 @@ class ContainerNode(RunningNode):
 
         return await self._ask(look)
 
-    async def launch(self) -> None:
+    async def _launch(self) -> bool:
         try:
             # Does nothing if the container is already running.
             await self._ask(lambda api: api.start(self.container))
         except docker.errors.APIError as trouble:
             raise NotReady(f"{self.name} could not be started: {trouble.explanation}") from None
-        if await self._has_new_process() and self.on_restart is not None:
-            await self.on_restart(self)
+        # The new process may have exited already. Then only the state before the start shows that there was one.
+        return await self._has_new_process() or self._has_ended
 
     async def change(self, program: Program) -> None:
         assert self.replace_container is not None, self.name
+        await self.notice_exits()  # afterwards, the engine knows nothing about the old container
         self.container = await self.replace_container(program)
         self.program = program
 
@@ -105,19 +122,40 @@ class ContainerNode(RunningNode):
         )
 
     async def restarted(self) -> str | None:
-        is_first = not self.pid
-        if not await self._has_new_process() or is_first:
+        if not await self._has_new_process():
             return None
-        try:
-            return await self._ask(self._last_exit)
-        except NodeProblem:
-            return ""
+        if not self._has_ended:
+            return await self.exit()
+        await self._ask(self._note_exits)
+        return ""
 
-    def _last_exit(self, api: Any) -> str:
-        """Returns how the container last exited, according to the engine's recent events."""
+    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+        """Returns further exits, because the engine may restart a container several times between two calls."""
+        if is_dead:
+            await self._ask(self._note_exits)
+        with contextlib.suppress(docker.errors.APIError, tarfile.TarError):  # the container has no such file
+            lines = await self._ask(self._sdk_lines)
+            self._note_assertions(line for line in lines if (self.pid, line) not in self._seen_lines)
+            self._seen_lines = {(self.pid, line) for line in lines}
+        hidden, self._unrecorded = self._unrecorded, []
+        return [("", how) for how in hidden]
+
+    def _sdk_lines(self, api: Any) -> list[str]:
+        """Returns the complete lines that the Antithesis SDK has written since the container's last start."""
+        parts, described = api.get_archive(self.container, SDK_FILE)
+        with tarfile.open(fileobj=io.BytesIO(b"".join(parts))) as tar:
+            file = (
+                tar.extractfile(described["name"])
+                if described["size"] and not described["linkTarget"]
+                else None
+            )
+            return file.read().decode(errors="replace").split("\n")[:-1] if file else []
+
+    def _note_exits(self, api: Any) -> None:
+        """Adds the container's new exits to `_unrecorded`. The engine remembers only its recent events."""
         wanted = {"container": [self.container], "event": ["die", "kill", "oom"]}
-        said = last = ""
-        for event in api.events(since=1, until=f"{time.time()}", filters=wanted, decode=True):
+        said = ""
+        for event in api.events(since=self._began, until=f"{time.time()}", filters=wanted, decode=True):
             match event["Action"]:
                 case "oom":
                     said = OUT_OF_MEMORY
@@ -125,9 +163,11 @@ class ContainerNode(RunningNode):
                     signal = event["Actor"]["Attributes"].get("signal")
                     said = said if signal in HARMLESS else STOPPED
                 case _:
-                    last = said or f"exit status {event['Actor']['Attributes']['exitCode']}"
+                    how = f"exit status {event['Actor']['Attributes']['exitCode']}"
+                    if event["timeNano"] > self._exited_ns:
+                        self._unrecorded.append(how if how in FATAL_SIGNALS else said or how)
+                        self._exited_ns = event["timeNano"]
                     said = ""
-        return last
 
     async def _has_new_process(self) -> bool:
         """Whether the container was started since the last call. If so, the next command enters its new namespace."""
@@ -141,7 +181,7 @@ class ContainerNode(RunningNode):
         self.remote.close()
         return True
 
-    async def signal(self, name: Signal) -> None:
+    async def _send(self, name: Signal) -> None:
         def send(api: Any) -> None:
             match name:
                 case "STOP":
@@ -173,10 +213,21 @@ class ContainerNode(RunningNode):
         return not seen["Running"]
 
     async def exit(self) -> str:
+        """Returns the oldest exit that is not recorded yet."""
+        for _ in range(EVENT_ATTEMPTS):
+            await self._ask(self._note_exits)
+            if self._unrecorded:
+                return self._unrecorded.pop(0)
+            await asyncio.sleep(POLL_S_MAX)  # the engine reports the event a moment after the state
         seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
-        if seen.get("OOMKilled"):
-            return OUT_OF_MEMORY
-        return await self._ask(self._last_exit) or f"exit status {seen['ExitCode']}"
+        self._exited_ns = time.time_ns()
+        return (
+            OUT_OF_MEMORY
+            if seen.get("OOMKilled")
+            else ""
+            if seen["Pid"]
+            else f"exit status {seen['ExitCode']}"
+        )
 
     async def kill_children(self) -> None:
         """Does nothing, because the kernel kills all other processes of a container when its first process exits."""

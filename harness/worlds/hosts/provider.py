@@ -19,7 +19,7 @@ from sunder.harness.worlds.nodes.agents import host as agent
 from sunder.harness.worlds.nodes.lease import LEASE_S
 from sunder.harness.worlds.nodes.mechanism import common
 from sunder.harness.worlds.nodes.node import RunningNode
-from sunder.harness.worlds.nodes.program import LOG, SITE, Program
+from sunder.harness.worlds.nodes.program import SITE, Program
 from sunder.harness.worlds.nodes.provider import Provider, pack
 from sunder.harness.worlds.nodes.remote import NodeProblem, write_file
 from sunder.harness.worlds.processes import concurrently
@@ -48,6 +48,7 @@ class Hosts(Provider):
         self._shells: dict[str, HostShell] = {}
         self._facts: dict[str, reservations.Facts] = {}
         self._reserved: dict[str, Host] = {}
+        self._made: dict[str, RunningNode] = {}
         self._tunnels: list[HostTunnel] = []
 
     def _examine(self) -> dict[str, Support]:
@@ -67,7 +68,7 @@ class Hosts(Provider):
         await self._unpack(shell, await asyncio.to_thread(pack, program.trees), "/")
         address = self._facts[node].address
         kind = ServiceNode if program.start else RunningNode
-        made = kind(node, address, shell, program)
+        made = self._made[node] = kind(node, address, shell, program)
         if not self._hosts[node].is_at(address):
             tunnel = await limits.in_thread(UPLOAD_S, HostTunnel, self._hosts[node], address, program.port)
             self._tunnels.append(tunnel)
@@ -80,10 +81,12 @@ class Hosts(Provider):
             return
         with closing(self._shells[node]) as shell:
             try:
-                if shell.is_leased:
-                    self.log(node).write_text((await shell.run(f"cat {LOG}", UPLOAD_S)).output)
+                if node in self._made and shell.is_leased:
+                    self.log(node).write_text(await self._made[node].read_log())
+                else:
+                    self.unread[node] = "the connection to its host was lost"
             except (NodeProblem, OSError) as trouble:
-                LOGGER.warning("Could not copy the log of %s: %s", node, trouble)
+                self.unread[node] = str(trouble)
 
     def release(self) -> None:
         """Undoes all faults on the hosts and frees them. Keeps the installed Python packages for later runs."""

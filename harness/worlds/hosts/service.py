@@ -3,13 +3,15 @@
 import asyncio
 import time
 from collections.abc import Mapping
+from itertools import pairwise
 from shlex import quote
 from typing import ClassVar
 
 from sunder.harness.worlds.nodes.agents.host import SERVICE
-from sunder.harness.worlds.nodes.node import POLL_S, TREE, NotReady, RunningNode
-from sunder.harness.worlds.nodes.remote import write_file
+from sunder.harness.worlds.nodes.node import LOG_S, POLL_S, TREE, NotReady, RunningNode
+from sunder.harness.worlds.nodes.remote import NodeProblem, write_file
 from sunder.harness.worlds.processes import Signal
+from sunder.history.cluster_state import UNSEEN
 
 FIND = r"""
 pid=$(ss -Hltnp "sport = :{port}" | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1)
@@ -26,6 +28,14 @@ Starts at the process that listens on the client port, and goes from parent to p
 parent is process 1.
 """
 
+FIND_LOG = r"""(
+for each in {file} /proc/{pid}/fd/2 /proc/{pid}/fd/1; do
+  [ -f "$each" ] && echo file $(stat -Lc %s "$each") "$(readlink -f "$each")" && exit
+done
+command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p' /proc/{pid}/cgroup | head -n 1
+) 2>/dev/null"""
+"""Prints `file SIZE PATH` if the service writes its log to a file, or `unit NAME` if systemd runs it."""
+
 
 class ServiceNode(RunningNode):
     mechanisms: ClassVar[Mapping[Signal, str]] = {
@@ -35,20 +45,62 @@ class ServiceNode(RunningNode):
         "CONT": "SIGCONT to all processes of the service",
     }
 
-    async def launch(self) -> None:
+    _unit = ""
+    """The unit of systemd whose journal is the log. Empty if the log is a file."""
+    _began = ""
+    """The time at which the test began, by the host's clock."""
+    _skipped = 0
+    """The size of the log file at that time."""
+
+    async def _launch(self) -> bool:
+        if not self._began:
+            self._began = await self.remote.check_output("date +%s.%N")
+        is_first = not self.pid
         await self._manage(self.program.start)
         deadline = time.monotonic() + self.program.restart_seconds
-        while not await self._find() and time.monotonic() < deadline:
+        while not (found := await self._find()) and time.monotonic() < deadline:
             await asyncio.sleep(POLL_S)
         await self._write_pid()
-        if self.on_restart is not None:
-            await self.on_restart(self)
+        if is_first:
+            await self._find_log()
+        return bool(found) and self._has_ended
+
+    async def _find_log(self) -> None:
+        """Finds out where the service writes its log, and how long this log was before the test."""
+        script = FIND_LOG.format(file=quote(self.program.log), pid=self.pid)
+        match (await self.remote.run(script)).output.strip().split(" ", 2):
+            case ["file", size, path]:
+                self.log_file, self._skipped = path, int(size)
+            case ["unit", unit]:
+                self.log_file, self._unit = "", unit
+            case _:
+                self.log_file = ""
+
+    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+        known = len(self.log_sizes)
+        await self._read_files()
+        self.log_sizes[known:] = [(at_ns, size - self._skipped) for at_ns, size in self.log_sizes[known:]]
+        return []
+
+    async def read_log(self) -> str:
+        if self._unit:
+            journal = (
+                f"journalctl --no-pager -qo cat -u {quote(self._unit)} --since @{self._began.strip()[:-3]}"
+            )
+            return await self.remote.check_output(journal, LOG_S)
+        if not self.log_file:
+            raise NodeProblem(
+                "sunder found no log of the service: name its file with `log` in the class of the database"
+            )
+        if any(later < earlier for (_, earlier), (_, later) in pairwise(self.log_sizes)):
+            raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")
+        return await self.remote.check_output(f"tail -c +{self._skipped + 1} {quote(self.log_file)}", LOG_S)
 
     async def restarted(self) -> str | None:
-        if not self.pid or await self.state() != "dead" or not await self._find():
+        if await self.state() != "dead" or not await self._find():
             return None
         await self._write_pid()
-        return ""
+        return UNSEEN
 
     async def _write_pid(self) -> None:
         """Writes the PID and the start command of the service to a file. If the harness dies, the host uses them to
@@ -56,7 +108,7 @@ class ServiceNode(RunningNode):
         """
         await write_file(self.remote, SERVICE, f"{self.pid}\n{self.program.start}".encode())
 
-    async def signal(self, name: Signal) -> None:
+    async def _send(self, name: Signal) -> None:
         if name != "TERM":
             await self.remote.run(f"{{ {TREE} tree {self.pid}; kill -{name} $tree; }} 2>/dev/null")
         if name in ("KILL", "TERM"):
@@ -67,7 +119,7 @@ class ServiceNode(RunningNode):
         return False  # the service manager may start it again
 
     async def exit(self) -> str:
-        return ""  # only the service manager knows
+        return UNSEEN
 
     async def log_end(self) -> str:
         return "the service manager keeps its log"

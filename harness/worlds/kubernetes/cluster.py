@@ -76,6 +76,8 @@ class Pod(msgspec.Struct, frozen=True):
     labels: dict[str, str]
     volume: str
     """The folder in the container where its volume with data is mounted. Empty if there is none."""
+    exited_id: str = ""
+    """The id of the container that exited last."""
 
 
 class Cluster:
@@ -198,6 +200,7 @@ class Cluster:
             images={state["image"]: state["imageID"]} if state else {},
             obstacle=_obstacle(state.get("state", {}), status),
             exit=f"exit status {ended['exitCode']}" if ended else "",
+            exited_id=ended.get("containerID", "").rpartition("/")[2],
             lacked_memory=ended.get("reason") == "OOMKilled",
             labels=seen["metadata"].get("labels", {}),
             volume=next(iter(with_data), ""),
@@ -246,8 +249,9 @@ class Cluster:
             (each.get("message", "") for each in events if each["involvedObject"].get("name") in owners), ""
         )
 
-    def log(self, pod: Pod, since_s: int, *, previous: bool = False) -> str:
-        """Returns the log of a pod's container, or of the container that ran before it."""
+    def log(self, pod: Pod, since_s: int, *, previous: bool = False, stamped: bool = False) -> str:
+        """Returns the log of a pod's container, or of the container that ran before it. With `stamped`, each line
+        begins with its time."""
         return str(
             self.ask(
                 "read_namespaced_pod_log",
@@ -256,6 +260,7 @@ class Cluster:
                 container=pod.container,
                 since_seconds=max(1, since_s),
                 previous=previous,
+                timestamps=stamped,
             )
             or ""
         )

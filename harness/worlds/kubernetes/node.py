@@ -18,11 +18,14 @@ from sunder.harness.worlds.nodes.node import POLL_S_MAX, TREE, NotReady, Running
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, RemoteBroken, Reply
 from sunder.harness.worlds.processes import Signal
-from sunder.history.cluster_state import OUT_OF_MEMORY
+from sunder.history.alarms import DELETED_POD
+from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED
 
 BACKOFF_S = 330.0
 """The maximum time until Kubernetes restarts an exited container. The delay grows with each exit, up to 5 minutes."""
 ANSWER_S = 60.0
+STATUS_S = 5.0
+"""The maximum time from an exit until the API server knows of it."""
 
 
 class PodShell(Remote):
@@ -65,6 +68,10 @@ class PodNode(RunningNode):
         self._began = time.monotonic()
         self._seen: Pod | None = None
         """The latest description of the pod. None if it does not exist."""
+        self._known: set[str] = set()
+        """The ids of the containers that `_find` has found, or whose exits are recorded."""
+        self._deleted: set[str] = set()
+        """The UIDs of the pods that sunder has deleted."""
         self._container = self._uid = ""
         """The id of the container and the UID of the pod in which `_find` has found the current process."""
 
@@ -72,13 +79,13 @@ class PodNode(RunningNode):
     def pod(self) -> Pod:
         return self.shell.pod
 
-    async def launch(self) -> None:
+    async def _launch(self) -> bool:
         """Waits until Kubernetes has started the container again. Deletes the pod if that is faster."""
         deadline = time.monotonic() + BACKOFF_S
         is_replaced = False
         while not (is_new := await self._found()) and not await self._runs():
             if self._helpers.is_cut_off(self.pod.machine):
-                return  # the API server learns of the new container when the machine is connected again
+                return False  # the API server learns of the new container when the machine is connected again
             if (
                 self.pid
                 and self._seen
@@ -91,8 +98,7 @@ class PodNode(RunningNode):
             if time.monotonic() > deadline:
                 raise NotReady(f"Kubernetes did not start {self.name} again within {BACKOFF_S:g} s")
             await asyncio.sleep(POLL_S_MAX)
-        if is_new and self.on_restart is not None:
-            await self.on_restart(self)
+        return is_new
 
     async def _found(self) -> bool:
         """Like `_find`, but returns False while the helper on a new machine is still starting."""
@@ -102,11 +108,34 @@ class PodNode(RunningNode):
             return False
 
     async def restarted(self) -> str | None:
-        if not self.pid or await self._runs() or not await self._find():
+        if await self._runs() or not await self._find():
             return None
-        return self._exit(self.pod)
+        return self._exit(self.pod) if self.keeps_network else POD_DELETED
 
-    async def signal(self, name: Signal) -> None:
+    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+        """Returns the exit of a container that Kubernetes started and that exited before sunder found it."""
+        seen = self._seen
+        if seen is None or seen.exited_id in ("", *self._known):
+            return []
+        self._known.add(seen.exited_id)
+        if is_dead:  # otherwise, `_find` has read the log
+            with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
+                self.earlier_logs.append(await self.log(stamped=True))
+        return [("", self._exit(seen))] if seen.uid not in self._deleted else []
+
+    def _begin(self, began_ns: int) -> None:
+        super()._begin(began_ns)
+        self._cause = DELETED_POD if self._uid in self._deleted else ""
+
+    def _expect_deletion(self) -> None:
+        """Notes that sunder deletes the pod, and saves its log, which disappears with it."""
+        with contextlib.suppress(KubernetesProblem):  # the container has not printed anything yet
+            since = int(time.monotonic() - self._began) + 1
+            self.earlier_logs.append(self._cluster.log(self.pod, since, stamped=True))
+        self._deleted.add(self._seen.uid if self._seen else self._uid)
+        self._cause = self._cause or DELETED_POD
+
+    async def _send(self, name: Signal) -> None:
         hit = str(self.pid) if name == "TERM" else "$tree"
         await self.remote.run(f"{{ {TREE} tree {self.pid}; kill -{name} {hit}; }} 2>/dev/null")
 
@@ -114,8 +143,16 @@ class PodNode(RunningNode):
         return False  # Kubernetes starts it again
 
     async def exit(self) -> str:
-        seen = await self._ask(self._cluster.pod, self.name, self.program.port)
-        return self._exit(seen) if seen else "the pod was deleted"
+        deadline = time.monotonic() + STATUS_S
+        while True:
+            seen: Pod | None = await self._ask(self._cluster.pod, self.name, self.program.port)
+            if seen is None or seen.uid != self._uid or seen.is_ending:
+                return POD_DELETED
+            if seen.id != self._container:
+                return self._exit(seen)
+            if self._cause or time.monotonic() > deadline:
+                return ""
+            await asyncio.sleep(POLL_S_MAX)
 
     async def execute(self, command: Sequence[str]) -> Reply:
         return await self._ask(self._cluster.execute, self.name, self.pod.container, command)
@@ -126,12 +163,12 @@ class PodNode(RunningNode):
     async def log_end(self) -> str:
         return reason_in(await self.log())
 
-    async def log(self, *, previous: bool = False) -> str:
+    async def log(self, *, previous: bool = False, stamped: bool = False) -> str:
         """Returns what the container has printed since the run began. With `previous`, returns the output of the
-        container that ran before it.
+        container that ran before it. With `stamped`, each line begins with its time.
         """
         since = int(time.monotonic() - self._began) + 1
-        return await self._ask(lambda: self._cluster.log(self.pod, since, previous=previous))
+        return await self._ask(lambda: self._cluster.log(self.pod, since, previous=previous, stamped=stamped))
 
     # The faults of Kubernetes (systems/pod_faults.py) call these methods in a thread.
 
@@ -198,9 +235,7 @@ class PodNode(RunningNode):
             raise KubernetesProblem(
                 f"{self.name} would not come back with its name and its data: it needs a StatefulSet and a volume"
             )
-        with contextlib.suppress(KubernetesProblem):  # the container has not printed anything yet
-            since = int(time.monotonic() - self._began) + 1
-            self.earlier_logs.append(self._cluster.log(self.pod, since))
+        self._expect_deletion()
         self._cluster.delete(self.name)
         return "deleted"
 
@@ -221,8 +256,9 @@ class PodNode(RunningNode):
             raise KubernetesProblem("the pods of the database have no common label")
         self._helpers.keep_away(machine, common)
         self._evicted = [each.name for each in here]
-        for name in self._evicted:
-            self._cluster.evict(name)
+        for each in here:
+            each._expect_deletion()
+            self._cluster.evict(each.name)
         return f"evicted {' and '.join(self._evicted)} from {machine}"
 
     def end_drain(self) -> str:
@@ -286,7 +322,8 @@ class PodNode(RunningNode):
             return False
         if self.keeps_network:
             with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
-                self.earlier_logs.append(await self.log(previous=True))
+                self.earlier_logs.append(await self.log(previous=True, stamped=True))
+        self._known |= {seen.id} if self.pid else {seen.id, seen.exited_id}
         self._container, self._uid, self.pid = seen.id, seen.uid, int(found)
         self._started = (await self._stat())[1]
         return True

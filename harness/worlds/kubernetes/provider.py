@@ -130,14 +130,17 @@ class Pods(Provider):
         made = self._made.get(node)
         if made is None:
             return
-        parts = [*made.earlier_logs]
+        parts, events = [*made.earlier_logs], ""
         try:
-            parts.append(await made.log())
+            parts.append(await made.log(stamped=True))
             # Add the events to the log, because the report shows the log lines from around each anomaly.
-            parts.append(await made.events())
+            events = await made.events()
         except NodeProblem as trouble:
-            parts.append(f"the log could not be read: {trouble}\n")
-        self.log(node).write_text("".join(parts))
+            self.unread[node] = str(trouble)
+            events = f"the log could not be read: {trouble}\n"
+        self._save_log(node, "".join(parts).encode())
+        with self.log(node).open("a") as file:
+            file.write(events)
 
     def _operator_pods(self) -> list[tuple[Cluster, Pod]]:
         """Returns the pods of the operator, each with the `Cluster` of its namespace. Raises KubernetesProblem if there

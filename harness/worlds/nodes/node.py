@@ -9,17 +9,20 @@ import logging
 import re
 import shlex
 import time
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from typing import ClassVar, NamedTuple, get_args
 
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
-from sunder.harness.worlds.nodes.program import FOLDER, LOG, VERSION, Program
+from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, Reply, print_file, write_file
-from sunder.harness.worlds.processes import Signal, State
+from sunder.harness.worlds.processes import Signal, State, sent
+from sunder.history.alarms import LEFT_CLUSTER, Exit
 
 POLL_S = 0.01
 POLL_S_MAX = 0.2
 WARN_S = 30.0
+LOG_S = 300.0
+"""The maximum time to copy a log."""
 CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
 CHILDREN_END_S = 2.0
@@ -39,6 +42,14 @@ tree() {
 
 EXIT = f"{FOLDER}/exit"
 """The file with the exit status of the node's program. It exists only after the program has exited."""
+
+ENDED = f"{FOLDER}/ended"
+"""If a node runs several programs, this file has a line for each exit: the status and the name of the program."""
+
+ASSERTIONS = f"{FOLDER}/assertions"
+"""The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
+
+READ_BYTES_MAX = 4_000_000
 
 LOGGER = logging.getLogger(__name__)
 
@@ -76,6 +87,14 @@ class RunningNode:
     }
     keeps_network: bool = True
     """Whether the node keeps its network and its firewall rules when it restarts."""
+    log_file = LOG
+    _launches = 0
+    _cause = ""
+    """What sunder has done to end the current process."""
+    _has_ended = True
+    """Whether `exits` has the exit of the last process."""
+    _has_failed = False
+    """Whether `exits` has the exit of the first process, whose children still run."""
 
     def __init__(self, name: str, address: str, remote: Remote, program: Program) -> None:
         self.name = name
@@ -108,6 +127,21 @@ class RunningNode:
         """The PID of the last process, or 0 if none was started."""
         self._started = ""
         """The start time of the process. It shows whether the PID now belongs to another process."""
+        self.is_dismissed = False
+        """Whether sunder has asked the database to remove this node. Its process may then exit."""
+        self.lacks_faults = False
+        """Whether another program has restarted the process, and the active faults have not been injected again."""
+        self.exits: list[Exit] = []
+        """All exits so far. These times, and the following ones, are those of `time.monotonic_ns`."""
+        self.log_sizes: list[tuple[int, int]] = [(time.monotonic_ns(), 0)]
+        """Some times, each with the size of the log in bytes. They show when a line was written."""
+        self.assertions: list[tuple[str, int, int]] = []
+        """The lines of the Antithesis SDK, each with the earliest and the latest time at which it was written."""
+        self._running_ns = time.monotonic_ns()
+        """When the process was last seen alive."""
+        self._read: dict[str, int] = {}
+        """For each file that `_read_files` follows, the number of bytes that it has read."""
+        self._watching = asyncio.Lock()
 
     @property
     def endpoint(self) -> tuple[str, int]:
@@ -145,29 +179,121 @@ class RunningNode:
 
     async def launch(self) -> None:
         """Starts the program, but does not wait until it is ready. Raises NotReady if this fails."""
-        exports = " ".join(f"{name}={shlex.quote(value)}" for name, value in self.environment.items())
+        async with self._watching:
+            with contextlib.suppress(NodeProblem):  # the machine of the last process may be gone
+                await self._notice_exits()
+            launched_ns = time.monotonic_ns()
+            self._launches += 1
+            is_new = await self._launch()
+            if is_new:
+                self._begin(launched_ns)
+        if (is_new or self.lacks_faults) and self.on_restart is not None:
+            await self.on_restart(self)
+
+    async def _launch(self) -> bool:
+        """Starts the program. Returns False if there is no new process, because another program had started one."""
+        environment = {SDK_OUTPUT: f"{ASSERTIONS}/start-{self._launches}", **self.environment}
+        exports = " ".join(f"{name}={shlex.quote(value)}" for name, value in environment.items())
         command = self.program.command
         words = shlex.join(["bash", "-c", command] if isinstance(command, str) else command)
         # Start the program in its own session, so that it continues when the shell exits. A second shell waits until
         # the program exits, and writes its exit status to EXIT.
         reply = await self.remote.run(
-            f"mkdir -p {FOLDER}; rm -f {EXIT}; read -r pid < <( cd {FOLDER}; "
+            f"mkdir -p {FOLDER}; mkdir -pm 1777 {ASSERTIONS}; rm -f {EXIT}; read -r pid < <( cd {FOLDER}; "
             f"setsid env {exports} {words} >>{LOG} 2>&1 </dev/null & echo $!; exec >&- 2>&-; wait $!; echo $? >{EXIT} ); echo $pid"
         )
         if reply.status or not reply.output.strip().isdigit():
             raise NotReady(f"{self.name} could not be launched: {reply.output.strip()}")
         self.pid = int(reply.output)
         self._started = (await self._stat())[1]
-        if self.on_restart is not None:
-            await self.on_restart(self)
+        return True
+
+    async def notice_exits(self) -> None:
+        """Adds the exits since the last call to `exits`, and notes how far the node's output has grown.
+
+        Does nothing while the program is being launched. Raises NodeProblem if the machine does not answer.
+        """
+        if not self._watching.locked():
+            async with self._watching:
+                await self._notice_exits()
+
+    async def _notice_exits(self) -> None:
+        if not self._launches:
+            return
+        asked_ns = time.monotonic_ns()
+        ended: list[tuple[str, str]] = []
+        replaced = await self.restarted()
+        if replaced is not None:
+            self._record([] if self._has_ended else [("", replaced)], self._cause)
+            self._begin(self._running_ns)
+            self.lacks_faults = True
+        is_dead = await self.state() == "dead"
+        if is_dead and not self._has_ended:
+            ended = [("", await self.exit())]
+        # Read the output after the state, so that it has the last lines of a dead process.
+        hidden = await self._hidden_exits(is_dead)
+        self._record(hidden, "")
+        self._record([] if self._has_failed else ended, self._cause)
+        self._has_ended |= is_dead
+        self._running_ns = self._running_ns if is_dead else asked_ns
+
+    def _begin(self, began_ns: int) -> None:
+        """Notes that the node has a new process."""
+        self._cause, self._has_ended, self._has_failed, self._running_ns = "", False, False, began_ns
+
+    def _record(self, ended: Sequence[tuple[str, str]], cause: str) -> None:
+        """Records exits. Each has the name of its program, and says how it exited."""
+        cause = cause or (LEFT_CLUSTER if self.is_dismissed else "")
+        times = {"running_ns": self._running_ns, "at_ns": time.monotonic_ns()}
+        self.exits += [
+            Exit(node=self.name, program=name, how=how, cause=cause, **times) for name, how in ended
+        ]
+
+    async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
+        """Returns the new exits that `state` does not show, because other processes of the node still run."""
+        files = await self._read_files(EXIT, ENDED, f"{ASSERTIONS}/*")
+        found = [line.split(" ", 1) for line in files.pop(ENDED, ())]
+        ended = [(name, f"exit status {status}") for status, name in found]
+        # A program may start the database in the background, and then exit with the status 0.
+        if (status := "".join(files.pop(EXIT, ()))) not in ("", "0") and not (is_dead or self._cause):
+            ended += [] if self._has_failed else [("", f"exit status {status}")]
+            self._has_failed = True
+        self._read.pop(EXIT, None)  # each launch replaces this file
+        self._note_assertions(line for lines in files.values() for line in lines)
+        return ended
+
+    def _note_assertions(self, lines: Iterable[str]) -> None:
+        self.assertions += [(line, self._running_ns, time.monotonic_ns()) for line in lines]
+
+    async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
+        """Returns the new lines of the files that match these patterns. Also notes the size of the log."""
+        reply = await self.remote.run(
+            f"stat -Lc '%s %n' {shlex.quote(self.log_file)} {' '.join(patterns)} 2>/dev/null"
+        )
+        sizes = {path: int(size) for size, path in re.findall(r"^(\d+) (.+)$", reply.output, re.MULTILINE)}
+        if self.log_file in sizes:
+            self.log_sizes.append((time.monotonic_ns(), sizes.pop(self.log_file)))
+        found: dict[str, list[str]] = {}
+        for path, size in sizes.items():
+            read = self._read.get(path, 0)
+            read = read if read <= size else 0  # another process has emptied the file
+            if read < size:
+                command = f"tail -c +{read + 1} {shlex.quote(path)} 2>/dev/null | head -c {READ_BYTES_MAX}"
+                whole, newline, _ = (await self.remote.run(command)).output.rpartition("\n")
+                found[path] = whole.split("\n") if newline else []
+                self._read[path] = read + len(f"{whole}{newline}".encode())
+        return found
 
     async def restarted(self) -> str | None:
         """Finds out whether another program, such as a service manager, has started the program again since the last call.
 
-        Returns None if not. Otherwise, returns how the program had exited, or "" if that is unknown. After such a
-        restart, the caller must inject the active faults again.
+        Returns None if not. Otherwise, returns how the program had exited, or "" if that is unknown.
         """
         return None
+
+    async def read_log(self) -> str:
+        """Returns the log of a node on a host. Raises NodeProblem if this fails."""
+        return await self.remote.check_output(f"cat {LOG}", LOG_S)
 
     async def change(self, program: Program) -> None:
         """Makes `launch` start another program from now on, such as another version of the system under test."""
@@ -184,9 +310,16 @@ class RunningNode:
         return reply.output.strip().partition("=")[2]
 
     async def signal(self, name: Signal) -> None:
-        """Sends `KILL`, `STOP`, `CONT` or `TERM` to all processes of the program.
+        """Sends `KILL`, `STOP`, `CONT` or `TERM` to all processes of the program."""
+        if name in ("KILL", "TERM"):
+            async with self._watching:
+                with contextlib.suppress(NodeProblem):
+                    await self._notice_exits()  # the signal must not hide an earlier crash
+                self._cause = sent(name)
+        await self._send(name)
 
-        Signals the program's process group. Some programs start the database outside this group, so the process that
+    async def _send(self, name: Signal) -> None:
+        """Signals the program's process group. Some programs start the database outside this group, so the process that
         serves clients and its children also get the signal.
         """
         listening = f"$(ss -Hltnp 'sport = :{self.program.port}' | grep -o 'pid=[0-9]*')"

@@ -38,7 +38,6 @@ async def observe(nodes: Mapping[str, RunningNode], mechanisms: Collection[Mecha
     tested = {link: seen for link, seen in look.links.items() if look.clocks.keys() >= set(link)}
     return ClusterState(
         processes={node: state for node, state in states.items() if state not in ("running", "silent")},
-        exits=await from_each([nodes[node] for node, state in states.items() if state == "dead"], _exit),
         silent=tuple(node for node, state in states.items() if state == "silent"),
         clocks=_clocks(look, clock_faults),
         **link_states(tested, partial(delay_ns, look)),
@@ -62,13 +61,6 @@ async def _process(node: RunningNode) -> Process | Literal["running", "silent"]:
         return "silent" if state == "running" and not await node.answers(ANSWER_S) else state
     except NodeProblem:
         return "unknown"
-
-
-async def _exit(node: RunningNode) -> str:
-    try:
-        return await node.exit()
-    except NodeProblem:
-        return ""
 
 
 def _clocks(look: Observation, clock_faults: Mapping[str, Clock]) -> dict[str, Clock]:

@@ -10,6 +10,9 @@ import msgspec
 VERSION = "SUNDER_VERSION"
 """The environment variable that tells which version of the system a process runs."""
 
+SDK_OUTPUT = "ANTITHESIS_SDK_LOCAL_OUTPUT"
+"""The environment variable that names the file to which the Antithesis SDK writes its assertions."""
+
 LOG = "/var/log/sunder.log"
 """The file with the program's output on every node."""
 
@@ -50,6 +53,8 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     start: str = ""
     """The command with which a host's service manager starts the program. If it is set, `command` is ignored."""
     stop: str = ""
+    log: str = ""
+    """The log file of a program that a service manager starts."""
     image: str = ""
     """The image of the node's container. Empty for sunder's own image."""
     start_seconds: float = 180.0

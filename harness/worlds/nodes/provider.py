@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import gzip
 import io
+import re
 import secrets
 import tarfile
 from collections.abc import Coroutine, Iterable, Mapping
+from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -16,6 +18,8 @@ from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.world import Support
 
 T = TypeVar("T")
+
+_STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.(\d{1,9})(Z|[+-]\d\d:\d\d) ?")
 
 
 class Provider:
@@ -33,6 +37,10 @@ class Provider:
         """A random id that marks the machines of this run."""
         self._nodes = tuple(nodes)
         self._folder = (run_folder / "nodes").resolve()
+        self.unread: dict[str, str] = {}
+        """The nodes whose logs `collect` could not read, with the reasons."""
+        self.line_times: dict[str, list[int]] = {}
+        """For each node whose log has the times of the engine: the wall-clock time of each line, in ns."""
         self._supports: dict[str, Support] = {}
         self._changes: set[asyncio.Task[Any]] = set()
 
@@ -60,6 +68,20 @@ class Provider:
     def log(self, node: str) -> Path:
         """Returns the path of the node's log on this machine."""
         return self._folder / f"{node}.log"
+
+    def _save_log(self, node: str, stamped: bytes, began_ns: int = 0) -> None:
+        """Writes a log in which the engine has put a time before each line. Leaves out the lines before `began_ns`."""
+        times: list[int] = []
+        at_ns = began_ns
+        with self.log(node).open("wb") as file:
+            for line in stamped.splitlines():
+                if stamp := _STAMP.match(line):
+                    at = datetime.fromisoformat((stamp[1] + stamp[3]).decode())
+                    at_ns = int(at.timestamp()) * 10**9 + int(stamp[2].ljust(9, b"0"))
+                if at_ns >= began_ns:
+                    file.write(line[stamp.end() if stamp else 0 :] + b"\n")
+                    times.append(at_ns)
+        self.line_times[node] = times
 
     def support(self, family: str) -> Support:
         """Returns whether these machines support a family of faults. Can also be called before the run."""
@@ -124,12 +146,12 @@ def pack(
     return content.getvalue()
 
 
-def archive(files: Mapping[str, bytes]) -> bytes:
-    """Packs files into a tar archive. `files` maps paths on a node to their content. All are executable."""
+def archive(files: Mapping[str, bytes], mode: int = 0o755) -> bytes:
+    """Packs files into a tar archive. `files` maps paths on a node to their content. By default, all are executable."""
     content = io.BytesIO()
     with tarfile.open(fileobj=content, mode="w") as tar:
         for path, data in files.items():
             entry = tarfile.TarInfo(path.lstrip("/"))
-            entry.size, entry.mode = len(data), 0o755
+            entry.size, entry.mode = len(data), mode
             tar.addfile(entry, io.BytesIO(data))
     return content.getvalue()

@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from itertools import accumulate, pairwise
 from typing import Any, TypeVar
 
 import msgspec
@@ -21,7 +23,17 @@ from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import Processes, concurrently, from_each, restart, states
-from sunder.harness.worlds.world import Refused, Silence, Support, SystemFault, Unsupported, by_others
+from sunder.harness.worlds.world import (
+    Output,
+    Refused,
+    Silence,
+    Support,
+    SystemFault,
+    Unsupported,
+    Written,
+    by_others,
+)
+from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER
 from sunder.nemeses.disk import MendDisk
@@ -32,6 +44,9 @@ from sunder.nemeses.target import nodes_in
 T = TypeVar("T")
 
 SCRAPE_NS = 1_000_000_000
+
+LAST_ANSWER_S = 10.0
+"""How long to wait for each node at the end of a run."""
 
 
 class NodesWorld:
@@ -63,10 +78,6 @@ class NodesWorld:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._transports: list[NodeTransport] = []
         self._one_fault = asyncio.Lock()
-        self._restarts: dict[str, str] = {}
-        """The nodes that another program has started again since the last observation, and how they had exited."""
-        self._without_faults: set[str] = set()
-        """The restarted nodes on which the active faults have not been injected again yet."""
         self._started_ns: int | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
@@ -136,10 +147,7 @@ class NodesWorld:
             node.on_restart = self._put_back
         if self._begin is not None:
             await self._begin(self._nodes)
-        # Some databases keep exiting and restarting until the other nodes are ready. Forget these restarts, because the run has
-        # not begun yet.
-        await self._notice_restarts()
-        self._restarts.clear()
+        await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         self._started_ns = time.monotonic_ns()
 
     async def _make_node(self, name: str, program: Program) -> None:
@@ -162,17 +170,15 @@ class NodesWorld:
         for each in self._mechanisms:
             await each.put_back(node)
         await self._processes.put_back(node)
+        node.lacks_faults = False
 
     async def _notice_restarts(self) -> None:
-        """Injects the active faults again on nodes that a container engine or a service manager has started again."""
-        for name, how in (await from_each(self._nodes.values(), _restarted)).items():
-            if how is not None:
-                self._restarts[name] = how
-                self._without_faults.add(name)
-        for name in sorted(self._without_faults):
-            with contextlib.suppress(NodeProblem):  # the next call tries again
-                await self._put_back(self._nodes[name])
-                self._without_faults.discard(name)
+        """Records exits. Injects the active faults again on nodes that an engine or a service manager has restarted."""
+        await from_each(self._nodes.values(), _notice_exits)
+        for node in self._nodes.values():
+            if node.lacks_faults:
+                with contextlib.suppress(NodeProblem):  # the next call tries again
+                    await self._put_back(node)
 
     async def stop(self) -> None:
         """Collects the logs, and frees all machines. This ends all faults. Further calls do nothing."""
@@ -224,6 +230,26 @@ class NodesWorld:
             name: path.read_text(errors="replace") if path.exists() else "" for name, path in paths.items()
         }
 
+    def output(self, node: str) -> Output:
+        path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
+        log = path.read_bytes() if path.exists() else b""
+        if (stamps := self.provider.line_times.get(node)) is not None:
+            began_ns = time.time_ns() - self.now_ns()
+            times = [Written(line, at_ns - began_ns, at_ns - began_ns) for line, at_ns in enumerate(stamps)]
+            times.append(Written(len(stamps), 0, self.now_ns()))  # the provider may have added lines
+        else:
+            sizes = [*running.log_sizes, (time.monotonic_ns(), len(log))]
+            times = [*_times_by_size(log, [(at_ns - zero_ns, size) for at_ns, size in sizes])]
+        return Output(
+            b"\n".join(log.splitlines()).decode(errors="replace"),
+            times,
+            [
+                (line, earliest_ns - zero_ns, at_ns - zero_ns)
+                for line, earliest_ns, at_ns in running.assertions
+            ],
+            self.provider.unread.get(node, "" if path.exists() else "it was not copied from the node"),
+        )
+
     # Clients
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
@@ -253,9 +279,26 @@ class NodesWorld:
         if not self._one_fault.locked():  # an injection may take minutes, for example while a node starts
             async with self._one_fault:
                 await self._notice_restarts()
-        state = await observe(self._nodes, self._mechanisms)
-        restarts, self._restarts = self._restarts, {}
-        return msgspec.structs.replace(state, restarts=restarts)
+        return await observe(self._nodes, self._mechanisms)
+
+    async def processes(self, *, recovered: bool) -> alarms.Processes:
+        down = await from_each(self._nodes.values() if recovered else (), _down)
+        async with self._one_fault:  # waits for an observation that is in progress
+            unseen = await from_each(self._nodes.values(), _notice_exits)
+        down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
+        return alarms.Processes(
+            tuple(self._timed(each) for node in self._nodes.values() for each in node.exits), down
+        )
+
+    def _timed(self, ended: alarms.Exit) -> alarms.Exit:
+        """Returns an exit with the times of the run."""
+        zero_ns = self._started_ns or 0
+        return msgspec.structs.replace(
+            ended,
+            running_ns=ended.running_ns - zero_ns,
+            at_ns=ended.at_ns - zero_ns,
+            cause=alarms.STARTING_CLUSTER if ended.at_ns < zero_ns else ended.cause,
+        )
 
     async def absent(self) -> dict[str, str]:
         problems = await from_each(self._nodes.values(), _obstacle)
@@ -336,12 +379,31 @@ class NodesWorld:
         )
 
 
-async def _restarted(node: RunningNode) -> str | None:
-    """Does the same as `node.restarted`. Returns None if the machine does not answer. The next call then tries again."""
+async def _notice_exits(node: RunningNode) -> str:
+    """Does the same as `node.notice_exits`. Returns the problem if the machine does not answer."""
     try:
-        return await node.restarted()
-    except NodeProblem:
-        return None
+        await node.notice_exits()
+    except NodeProblem as problem:  # the next call tries again
+        return str(problem)
+    return ""
+
+
+async def _down(node: RunningNode) -> str:
+    """Waits a little for a node. Returns why it does not serve clients, or ""."""
+    with contextlib.suppress(NodeProblem):
+        if await node.answers(LAST_ANSWER_S):
+            return ""
+        if await node.state() == "dead":
+            return EXITED
+    return node.obstacle or "no answer"
+
+
+def _times_by_size(log: bytes, sizes: Sequence[tuple[int, int]]) -> Iterator[Written]:
+    """Says when the lines of a log were written. `sizes` has some times, each with the size of the log."""
+    starts = [0, *accumulate(map(len, log.splitlines(keepends=True)))]
+    for (earliest_ns, before), (latest_ns, after) in pairwise(sizes):
+        if before < after:
+            yield Written(bisect_left(starts, before), earliest_ns, latest_ns)
 
 
 async def _obstacle(node: RunningNode) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from sunder.harness.worlds.processes import Signal, State
+from sunder.harness.worlds.processes import Signal, State, sent
 from sunder.harness.worlds.simulator.draws import Draws, moment
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
@@ -56,6 +56,8 @@ class SimProcess:
 
     def __post_init__(self) -> None:
         self.name = self.machine.name
+        self.exits: list[tuple[int, str]] = []
+        """The time of each exit, and what sunder did to cause it."""
 
     async def state(self) -> State:
         return self.machine.state
@@ -66,6 +68,7 @@ class SimProcess:
             return
         match name:
             case "KILL":
+                self.exits.append((self.loop.now_ns, sent("KILL")))
                 self.kill()
             case "TERM":
                 # A paused process receives the signal when it resumes.
@@ -159,6 +162,7 @@ class SimProcess:
 
     def _ended(self, process: SimRuntime) -> None:
         if self.machine.process is process:
+            self.exits.append((self.loop.now_ns, sent("TERM") if self.machine.stopping else ""))
             self.kill()
 
     def _terminate(self, process: SimRuntime) -> None:
@@ -166,10 +170,11 @@ class SimProcess:
         machine = self.machine
         if machine.process is not process or machine.stopping:
             return
+        machine.stopping = True
         if not machine.serving:
-            self.kill()
+            self._ended(process)
             return
-        machine.stopping, machine.serving = True, False
+        machine.serving = False
         process.tasks.spawn(self._shut_down(process), "stop")
 
     async def _shut_down(self, process: SimRuntime) -> None:

@@ -29,8 +29,9 @@ from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
 from sunder.harness.worlds.simulator.situations import Situations
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.worlds.world import BY_THE_SYSTEM, Support
-from sunder.history.cluster_state import Clock, ClusterState, Process
+from sunder.harness.worlds.world import BY_THE_SYSTEM, Output, Support, Written
+from sunder.history import alarms
+from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
 from sunder.history.stored import without_gc
 from sunder.nemeses.fault import Evidence, Fault
@@ -225,12 +226,34 @@ class SimWorld:
         return {}
 
     def logs(self) -> dict[str, str]:
-        return {
-            node: "".join(
-                f"{(at_ns - self.started_ns) / 1e9:+.6f} {text}\n" for at_ns, text in machine.log_lines
+        return {node: self._log(node) for node in self.machines}
+
+    def _log(self, node: str) -> str:
+        lines = self.machines[node].log_lines
+        return "".join(f"{(at_ns - self.started_ns) / 1e9:+.6f} {text}\n" for at_ns, text in lines)
+
+    def output(self, node: str) -> Output:
+        times: list[Written] = []
+        line = 0
+        for at_ns, text in self.machines[node].log_lines:
+            times.append(Written(line, at_ns - self.started_ns, at_ns - self.started_ns))
+            line += text.count("\n") + 1
+        return Output(self._log(node), times)
+
+    async def processes(self, *, recovered: bool) -> alarms.Processes:
+        exits = (
+            alarms.Exit(
+                node=node, how="" if cause else "it ended itself", running_ns=at_ns, at_ns=at_ns, cause=cause
             )
+            for node, process in self._processes.items()
+            for at_ns, cause in ((at_ns - self.started_ns, cause) for at_ns, cause in process.exits)
+        )
+        down = {
+            node: EXITED if machine.state == "dead" else "it does not answer"
             for node, machine in self.machines.items()
+            if recovered and not (machine.state == "running" and machine.serving)
         }
+        return alarms.Processes(tuple(exits), down)
 
     def run(self, main: Coroutine[Any, Any, Any]) -> Any:
         """Runs `main`, seals the trace and closes the world."""

@@ -92,7 +92,11 @@ def _name(process: Path) -> str:
 def find(container: str) -> None:
     """Prints the PID of the container's first process, and remembers the name of the container for `heal`."""
     for pid in in_container(container)[:1]:
-        Path(CONTAINER).write_text(_name(Path("/proc", str(pid))))
+        try:
+            name = _name(Path("/proc", str(pid)))
+        except OSError:  # the process has just exited
+            return
+        Path(CONTAINER).write_text(name)
         print(pid)
 
 
@@ -107,8 +111,12 @@ def enter(pod: str, container: str, command: list[str]) -> None:
     # exited.
     for pid in in_container(container)[:1]:
         current = f"/proc/{pid}/ns/net"
-        if not os.path.samefile(current, network):
-            subprocess.run(["mount", "--bind", current, network], check=True)
+        try:
+            if not os.path.samefile(current, network):
+                subprocess.run(["mount", "--bind", current, network], check=True, capture_output=True)
+        except (OSError, subprocess.CalledProcessError):
+            if os.path.exists(current):  # otherwise, the process has just exited
+                raise
     os.environ["FOLDER"] = str(folder)
     entered = ["nsenter", f"--net={network}", "unshare", "--mount"]
     os.execvp("nsenter", [*entered, "bash", "-c", ENTER, "bash", *command])
@@ -142,7 +150,10 @@ def _forward(client: socket.socket, there: tuple[str, int]) -> None:
 
 def freeze(pod: str, pid: str, path: str) -> None:
     """Makes all writes to a volume hang. Refuses volumes on the disk of the machine, because then the machine would hang."""
-    device, root = next(mount[2:4] for mount in reversed(_mounts(pid)) if mount[4] == path)
+    try:
+        device, root = next(mount[2:4] for mount in reversed(_mounts(pid)) if mount[4] == path)
+    except (OSError, StopIteration):
+        sys.exit(f"{path} is not mounted, because the container has exited")
     places = _places(device)
     needed = {
         os.stat(f"/proc/1/root{each}").st_dev for each in NEEDED if os.path.exists(f"/proc/1/root{each}")
@@ -195,8 +206,7 @@ def probe(pid: str, path: str) -> None:
     folder = f"/proc/{pid}/root{path}"
     # `touch -c` succeeds even if the folder is missing. So enter the folder first, which fails in this case.
     changing = subprocess.Popen(
-        ["touch", "-c", "-a", "."],
-        cwd=folder,
+        ["sh", "-c", 'cd "$1" && exec touch -c -a .', "sh", folder],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

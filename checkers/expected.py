@@ -1,0 +1,114 @@
+"""Decides whether a system has declared an exit or an alarm as expected (docs/checkers.md)."""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple, cast
+
+from sunder.checkers.faults import description, evidence, seen_after, struck
+from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
+from sunder.history.cluster_state import STARTING, read_state
+from sunder.history.history import NEVER, History, Operation
+
+HEALED_AS = {
+    **dict.fromkeys(("stop", "power", "wipe", "rollback"), "kill"),
+    **dict.fromkeys(("rot", "fsync", "slow-disk"), "disk-full"),
+    "throttle": "pause",
+}
+"""Fault families that the heal of another family ends."""
+
+STARTS = ("restart", "mend-disk")
+"""The heals that start dead processes, and wait until they serve clients."""
+
+
+class Window(NamedTuple):
+    """A time in which an exit of one node is expected, if its log has the declared text."""
+
+    expected: ExpectedExit
+    begin_ns: int
+    end_ns: int
+
+    def overlaps(self, earliest_ns: int, latest_ns: int) -> bool:
+        return earliest_ns <= self.end_ns and self.begin_ns <= latest_ns
+
+    def is_named_in(self, *texts: str) -> bool:
+        return any(self.expected.log.lower() in text.lower() for text in texts)
+
+    def __str__(self) -> str:
+        return f'expected under {self.expected.fault} with "{self.expected.log}"'
+
+
+def windows(history: History, node: str) -> list[Window]:
+    """Returns the times in which a node may exit: each declared fault until its end, and the node's next start."""
+    found: list[Window] = []
+    for expected in guarantee_of(history, "crashes", CrashGuarantee).expected:
+        for fault in harms(history):
+            hit = nodes_hit(fault, history.header.nodes)
+            if family_of(fault) != expected.fault or not (node in hit or expected.any_node):
+                continue
+            end_ns = _end_ns(history, fault, [node] if node in hit else hit)
+            found.append(Window(expected, fault.invoke.time, end_ns + round(expected.after_seconds * 1e9)))
+            if start := next((op for op in starts(history, node) if op.index > fault.index), None):
+                found.append(Window(expected, start.invoke.time, _started_ns(history, start, node)))
+    return found
+
+
+def harms(history: History) -> list[Operation]:
+    """Returns the faults that may have taken effect, without their heals."""
+    return [op for op in history.nemesis if op.possible and not op.invoke.meta.get("heal")]
+
+
+def heals(history: History, fault: Operation, nodes: list[str]) -> Iterator[Operation]:
+    """Yields the later heals that try to end a fault on one of these nodes."""
+    families = (family_of(fault), HEALED_AS.get(family_of(fault)))
+    for op in history.nemesis:
+        is_heal = op.index > fault.index and op.possible and op.invoke.meta.get("heal")
+        if is_heal and family_of(op) in families and {*nodes} & {*nodes_hit(op, history.header.nodes)}:
+            yield op
+
+
+def starts(history: History, node: str) -> Iterator[Operation]:
+    """Yields the heals that started a new process on this node."""
+    for op in history.nemesis:
+        before: Any = evidence(op).get("before")
+        if op.f in STARTS and isinstance(before, dict) and cast("dict[str, Any]", before).get(node) == "dead":
+            yield op
+
+
+def family_of(fault: Operation) -> str:
+    return str(fault.invoke.meta.get("family"))
+
+
+def nodes_hit(fault: Operation, nodes: tuple[str, ...]) -> list[str]:
+    """Returns the nodes that a fault names, including the ends of links. If it names none, returns all nodes."""
+    names: set[str] = set()
+    waiting: list[Any] = [description(fault)]
+    while waiting:
+        part = waiting.pop()
+        if isinstance(part, str):
+            names.add(part)
+        elif isinstance(part, dict):
+            waiting += [*cast("dict[Any, Any]", part), *cast("dict[Any, Any]", part).values()]
+        elif isinstance(part, list | tuple):
+            waiting += cast("list[Any]", part)
+    return [node for node in nodes if node in names] or list(nodes)
+
+
+def _end_ns(history: History, fault: Operation, nodes: list[str]) -> int:
+    if description(fault).get("instant"):
+        return fault.end_ns
+    for heal in heals(history, fault, nodes):
+        if heal.f in STARTS:
+            return max(_started_ns(history, heal, node) for node in nodes)
+        if evidence(heal).get("verified") is not False and (moment := struck(history, heal)):
+            # A change of the members starts a node, and ends only when this node serves clients.
+            return heal.end_ns if heal.f == "settle-ring" else moment[1]
+    return NEVER
+
+
+def _started_ns(history: History, start: Operation, node: str) -> int:
+    """Returns when a start had succeeded or failed. A node may still be starting when its heal is recorded."""
+    if seen_after(start).get(node) != STARTING:
+        return start.end_ns
+    for look in history.observed("cluster-state"):
+        if look.index > start.end and (state := read_state(look.value)) and node not in state.silent:
+            return look.end_ns
+    return NEVER

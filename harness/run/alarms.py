@@ -1,0 +1,426 @@
+"""Finds alarms in a node's log: panics, failed assertions, dead threads, and reports of sanitizers.
+
+The runner records them in the history, because checkers read only the history. A pattern is listed only if a healthy
+program never prints it. An exception that a program has caught and logged is no alarm, because every lost connection
+causes one.
+"""
+
+import re
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from sunder.harness.run import log_lines, stack_traces
+from sunder.harness.worlds.world import Output
+from sunder.history.alarms import Alarm, Exit, Match, Remark
+
+MATCHES_MAX = 50
+"""The maximum number of alarms of each kind that are recorded for each node."""
+
+EXCEPTIONS_MAX = 3
+"""The maximum number of handled exceptions that are recorded for each node. They are only examples."""
+
+TEXT_MAX = 240
+LINE_MAX = 600
+"""Patterns read only this many characters of a line, so that long lines take little time."""
+TRACE_LINES_MAX = 40
+REPORT_LINES_MAX = 300
+GAP_LINES_MAX = 7
+"""A report ends if this many lines in a row are no frames."""
+LAST_LINES = 10
+
+TRACEBACK = "Traceback (most recent call last):"
+
+_PATTERNS: dict[Alarm, str] = {
+    "race": r"WARNING: (?:DATA RACE|ThreadSanitizer: data race)",
+    "sanitizer": r"(?:ERROR|WARNING): \w+Sanitizer: |\.\w+:\d+(?::\d+)?: runtime error: ",
+    "recovered": r"\bpanic serving |(?i:\brecover(?:ed|ing)(?: from)?(?: a)? panic\b|\bpanic recovered\b"
+    r"|\bcaught (?:a )?panic\b)",
+    "thread": r"\bthread '.*' (?:\(\d+\) )?(?:panicked at|has overflowed its stack)|Exception in thread \""
+    r"|Exception in thread .*:$|Uncaught exception in thread|Exception ignored in thread started by"
+    r"|\bUnhandledPromiseRejection",
+    "assertion": r"\bAssertionError(?::|$| \[)|\bAssertion [`'‘\"(].*[`'’\")] failed|\bTRAP: [Ff]ailed ?Assert"
+    r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b|\bfailing assertion: )|\] Check failed: "
+    r"|\bInvariant failure|\bFatal assertion",
+    "crash": r"^panic: |^Fatal Python error|^SIG(?:SEGV|ABRT|BUS|ILL|FPE): |\bSegmentation fault\b|BUG REPORT START"
+    r"|\bterminate called |\bterminating (?:with|due to) uncaught exception|\bjava\.lang\.OutOfMemoryError"
+    r"|A fatal error has been detected by the Java|\*\*\* (?:stack smashing|buffer overflow) detected"
+    r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
+    r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: ",
+}
+_ALARMS = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
+
+_GO_ALARM = re.compile(r"(?:^|\s)(?:panic|fatal error): ")
+"""Matches an alarm only if a stack trace follows, because other programs use the same words for ordinary errors."""
+_GO_PANICKED = re.compile(r"(?:^|\s)(?:panic|runtime\.gopanic)(?:\(.*\))?$")
+"""Matches the frame of a panic. It shows a recovered panic, whatever the message above the trace says."""
+_GOROUTINE = re.compile(r"goroutine \d+ .*\[.*\]:$")
+
+_OF_STORE = re.compile(r"\bends itself: |\bcould not start: ")
+_DISK = re.compile(
+    r"\bDiskError\b|no space left on device|input/output error|read-only file system|\bENOSPC\b|\bEIO\b|disk quota exceeded"
+    r"|\b[1-9]\d* damaged records skipped|cannot recover from the data directory|disk could not be read back"
+    r"|the log is broken|left the log in doubt",
+    re.IGNORECASE,
+)
+_EXCEPTION = re.compile(r"^(?:[a-z]\w*\.)+[A-Z]\w*(?:Exception|Error)\b")
+_LOST_PEER = re.compile(
+    r"BrokenPipeError|ConnectionResetError|SocketException: (?:Connection reset|Broken pipe)"
+)
+"""Matches the exceptions that end the thread of one connection when the other end disappears."""
+_SIGN = re.compile(
+    "panic|fatal|assert|exception|traceback|sanitizer|data race|runtime error|segmentation|sig(?:nal|segv|abrt|bus|ill|fpe)"
+    "|terminat|outofmemory|bug report|detected|double free|check failed|invariant|crash dump|overflowed|unhandledpromise"
+    "|disk|no space|output error|read-only|enospc|eio|damaged|cannot recover|is broken|doubt|ends itself|could not start"
+)
+"""Matches the lower-case form of every line that a pattern above matches. This search is ten times as fast."""
+
+_COLOR = re.compile(r"\x1b\[[\d;]*m")
+_PREFIX = re.compile(
+    r"(?:[\w.-]+ *\| ?|\[[^]]{0,60}]:? |(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]: |std(?:out|err) [FP] )*"
+)
+"""Matches what supervisors and collectors put before each line."""
+_ADDRESS = re.compile(r"\b0x[0-9a-fA-F]{4,}\b")
+_CHAINED = re.compile("direct cause of the following|another exception occurred:$")
+_ERROR = re.compile(r"error|exception|fatal|fail|cannot|could not|unable|abort", re.IGNORECASE)
+
+
+class Findings(NamedTuple):
+    matches: list[Match]
+    left_out: int
+    """The number of further alarms."""
+
+
+def scan(
+    output: Output,
+    *,
+    began_ns: int | None = None,
+    strict: bool = False,
+    expected: Iterable[str] = (),
+    exits: Iterable[Exit] = (),
+) -> Findings:
+    """Returns the alarms in a node's log, and the other lines that checkers need.
+
+    These are the lines with one of the `expected` texts, and the last lines before each of the `exits`. With `strict`,
+    every traceback and every disk error is an alarm. `began_ns` is the wall-clock time at which the run began.
+    """
+    log = _Log(output, began_ns, strict)
+    counts = Counter[str]()
+    matches: list[Match] = []
+    for report in log.reports():
+        counts[report.kind] += 1
+        if counts[report.kind] <= (EXCEPTIONS_MAX if report.kind == "exception" else MATCHES_MAX):
+            matches.append(log.match(report))
+    # Disk errors are left out of this number, because a full disk causes thousands of them.
+    left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in ("exception", "disk"))
+    last = [report for each in exits if not each.cause and (report := log.last_before(each.at_ns))]
+    return Findings([*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out)
+
+
+class _Report(NamedTuple):
+    """An alarm or an exception, with all its lines."""
+
+    kind: Alarm | Remark
+    text: str
+    lines: list[str]
+    first: int
+    end: int
+    """The index of the first line of the log after the report."""
+
+
+class _Log:
+    def __init__(self, output: Output, began_ns: int | None, strict: bool) -> None:
+        self._lines = output.text.split("\n")
+        self._output = output
+        self._began_ns = began_ns
+        self._strict = strict
+
+    def reports(self) -> Iterator[_Report]:
+        end = 0
+        for number, line in enumerate(self._lines):
+            if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
+                end = report.end
+                yield report
+
+    def _report(self, first: int, unused: int) -> _Report | None:
+        """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
+        parts = _unwrapped(self._lines[first])
+        kind, text = next(((kind, part) for part in parts if (kind := self._kind(part))), (None, ""))
+        if _is_fatal(self._lines[first]):
+            kind, text = kind if kind == "assertion" else "crash", parts[0]
+        is_python = any(TRACEBACK in part for part in parts) or (kind == "thread" and text.endswith(":"))
+        if is_python and (report := self._traceback(first, is_thread=kind == "thread")):
+            return report
+        if kind is None and any(map(_GO_ALARM.search, parts)):
+            lines, end = self._block(first)
+            if any(map(_GOROUTINE.search, lines)):
+                return _Report("crash", next(filter(_GO_ALARM.search, parts)), lines, first, end)
+        if kind is None and any(map(_GO_PANICKED.search, parts)):
+            return self._recovered(first, unused)
+        if kind is None:
+            return None
+        if kind in ("disk", "exception"):
+            return _Report(kind, text, [], first, first + 1)
+        lines, end = self._block(first)
+        if (
+            kind == "thread" and "panicked at" in text and text.endswith(":")
+        ):  # Rust's message is in the next line
+            text = " ".join(lines[lines.index(text) :][:2])
+        return _Report("exception" if _LOST_PEER.search(text) else kind, text, lines, first, end)
+
+    def _kind(self, text: str) -> Alarm | Remark | None:
+        if self._strict and _DISK.search(text):
+            return "disk"
+        if self._strict and _OF_STORE.search(text):
+            return "crash"
+        found: Iterator[Alarm] = (kind for kind, pattern in _ALARMS.items() if pattern.search(text))
+        return next(found, "exception" if _EXCEPTION.match(text) else None)
+
+    def _block(self, first: int) -> tuple[list[str], int]:
+        """Returns the lines of the report that begins here, and the index of the line after it.
+
+        A program may announce one crash several times before its stack trace. These lines belong to one report.
+        """
+        lines = _unwrapped(self._lines[first])
+        kept, end = len(lines), first + 1
+        has_frames = any(stack_traces.frame_at(lines, i) for i in range(kept))
+        for number in range(first + 1, min(len(self._lines), first + REPORT_LINES_MAX)):
+            parts = _unwrapped(self._lines[number])
+            kind = self._kind(parts[0])
+            is_alarm = kind not in (None, "exception")
+            if is_alarm and not _continues(lines, parts[0], kind, has_frames):
+                break
+            if number - end > GAP_LINES_MAX or (self._strict and log_lines.moment(self._lines[number])):
+                break
+            lines += parts
+            is_frame = any(
+                stack_traces.frame_at(lines, i) for i in range(len(lines) - len(parts), len(lines))
+            )
+            has_frames |= is_frame
+            if (
+                is_frame
+                or is_alarm
+                or (number == first + 1 and lines[0].endswith(":"))
+                or "what():" in parts[0]
+            ):
+                kept, end = len(lines), number + 1
+        return lines[:kept], end
+
+    def _recovered(self, panicked: int, unused: int) -> _Report | None:
+        """Returns the report around the frame of a panic in a Go trace."""
+        earlier = range(panicked, max(unused, panicked - TRACE_LINES_MAX) - 1, -1)
+        first = next(
+            (i for i in earlier if any(map(_GOROUTINE.search, _unwrapped(self._lines[i])))), panicked
+        )
+        if first > unused and _GOROUTINE.match(_unwrapped(self._lines[first])[0]):
+            first -= 1  # the message is above the trace
+        lines, end = self._block(first)
+        is_frame = any(
+            (frame := stack_traces.frame_at(lines, i)) and frame.function in ("panic", "runtime.gopanic")
+            for i in range(len(lines))
+        )
+        return _Report("recovered", lines[0] or "panic", lines, first, end) if is_frame else None
+
+    def _traceback(self, first: int, *, is_thread: bool) -> _Report | None:
+        """Returns the Python traceback that begins here. Of chained exceptions, returns only the last."""
+        lines: list[str] = []
+        text, end = "", first + 1
+        for number in range(first, min(len(self._lines), first + REPORT_LINES_MAX)):
+            for part in _unwrapped(self._lines[number]):
+                if _CHAINED.search(part):
+                    lines, text = [], ""
+                elif text and part.strip():
+                    break
+                elif TRACEBACK in part or (lines and not text and part[:1].isspace()):
+                    lines, end = [*lines, part], number + 1
+                elif lines and part.strip():
+                    if len(lines) == 1:  # the traceback is incomplete
+                        break
+                    lines, text, end = [*lines, part], part, number + 1
+            else:
+                if lines or number == first or end > first + 1:
+                    continue
+            break
+        if not lines:
+            return None
+        kind = self._kind(text)
+        if kind not in ("assertion", "disk"):
+            is_dead = is_thread and not _LOST_PEER.match(text)
+            kind = "traceback" if self._strict else "thread" if is_dead else "exception"
+        return _Report(kind, text or lines[0], lines, first, end)
+
+    def last_before(self, at_ns: int) -> _Report | None:
+        """Returns the end of the log at this time. If it ends with a stack trace, returns its exception."""
+        times = self._output.times
+        end = next((each.line for each in times if each.earliest_ns >= at_ns), len(self._lines))
+        while end and not self._lines[end - 1].strip():
+            end -= 1
+        for first in range(end - 1, max(0, end - REPORT_LINES_MAX) - 1, -1):
+            text = _unwrapped(self._lines[first])[0]
+            if TRACEBACK in text and (report := self._traceback(first, is_thread=False)):
+                if report.end >= end - 2:
+                    return report._replace(kind="last")
+                break
+        start = max(0, end - LAST_LINES)
+        lines = [_unwrapped(line)[0] for line in self._lines[start:end]]
+        told = [i for i in range(len(lines)) if lines[i].strip() and not stack_traces.frame_at(lines, i)]
+        chosen = [i for i in told if _ERROR.search(lines[i])] or told
+        return _Report("last", lines[chosen[-1]], lines, start + chosen[-1], end) if chosen else None
+
+    def containing(self, texts: Iterable[str]) -> Iterator[Match]:
+        """Yields the lines that contain one of these texts, at most one for each text and second."""
+        for text in dict.fromkeys(texts):
+            wanted, seen = text.lower(), set[int | None]()
+            for number, line in enumerate(self._lines):
+                if wanted in line.lower():
+                    at_ns, between_ns = self._time(number)
+                    if (second := between_ns and between_ns[1] // 10**9) not in seen:
+                        seen.add(second)
+                        yield Match(number + 1, "expected", text, at_ns, between_ns)
+
+    def match(self, report: _Report) -> Match:
+        at_ns, between_ns = self._time(report.first)
+        if report.kind == "exception":
+            return Match(report.first + 1, report.kind, _told(report.text), at_ns, between_ns)
+        frames = stack_traces.own_frames(report.lines, is_race=report.kind == "race")
+        trace = [_told(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
+        return Match(
+            report.first + 1,
+            report.kind,
+            _told(report.text.strip()),
+            at_ns,
+            between_ns,
+            where=_told(", ".join(map(str, frames))),
+            origin=_told(", ".join(dict.fromkeys(frame.name for frame in frames))),
+            trace=tuple(trace) if len(trace) > 1 else (),
+        )
+
+    def _time(self, number: int) -> tuple[int | None, tuple[int, int] | None]:
+        """Returns when a line was written, and the limits of this time by the harness's clock."""
+        earlier = (log_lines.moment(line) for line in reversed(self._lines[max(0, number - 3) : number + 1]))
+        stamp_ns, is_wall, _ = next(filter(None, earlier), (None, False, ""))
+        if stamp_ns is not None and is_wall:
+            stamp_ns = None if self._began_ns is None else stamp_ns - self._began_ns
+        position = bisect_right(self._output.times, number, key=lambda each: each.line) - 1
+        if position < 0:
+            return stamp_ns, None
+        _, earliest_ns, latest_ns = self._output.times[position]
+        # A fault may have changed the node's clock, so use the line's own time only if it is possible.
+        is_possible = stamp_ns is not None and earliest_ns <= stamp_ns <= latest_ns
+        return stamp_ns if is_possible else latest_ns, (earliest_ns, latest_ns)
+
+
+def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:
+    """Whether a line that looks like an alarm belongs to the report with these lines."""
+    if text.startswith("panic: ") and has_frames:
+        # A logger of Go prints the message with a trace, and then panics with the same message.
+        is_first = not any(line.startswith("panic: ") for line in lines)
+        return is_first and lines[0].startswith(text.removeprefix("panic: "))
+    if text.lstrip().startswith(("SUMMARY: ", "Caused by: ")) or (text[:1].isspace() and "panic: " in text):
+        return True
+    is_repeated = _ADDRESS.sub("", text) in (_ADDRESS.sub("", line) for line in lines)
+    is_fatal = any(_ALARMS[each].search(lines[0]) for each in ("assertion", "crash"))
+    return (
+        is_fatal and kind in ("assertion", "crash") and not has_frames and not is_repeated and len(lines) < 5
+    )
+
+
+_FIELDS = ("msg", "message", "log", "panic", "error", "err")
+_TRACES = ("stacktrace", "stack", "stack_trace", "exception", "exc_info", "traceback", "trace")
+
+
+def _fields(line: str) -> dict[str, Any]:
+    """Returns the fields of a line in JSON, or an empty dict."""
+    try:
+        return msgspec.json.decode(line[line.index('{"') :], type=dict[str, Any])
+    except (ValueError, RecursionError):
+        return {}
+
+
+def _is_fatal(line: str) -> bool:
+    """Whether a line in JSON has a level with which loggers end the program."""
+    return str(_fields(line).get("level")).lower() in ("panic", "dpanic", "fatal")
+
+
+def _unwrapped(line: str) -> list[str]:
+    """Returns a line without its time and its prefix. A line in JSON may contain several lines.
+
+    >>> _unwrapped('db-1 | {"level": "panic", "msg": "no leader", "stacktrace": "main.f\\\\n\\\\tmain.go:3"}')
+    ['no leader', 'main.f', '\\tmain.go:3']
+    """
+    line = _COLOR.sub("", line).rstrip()
+    fields = _fields(line)
+    message = ": ".join(str(fields[name]).rstrip() for name in _FIELDS if fields.get(name))
+    if message:
+        text = "\n".join([message, *(fields[name] for name in _TRACES if isinstance(fields.get(name), str))])
+    else:
+        text = _bare(line)
+        text = text.replace("\\n", "\n").replace("\\t", "\t") if "\\n\\t" in text else text
+    return [part[:LINE_MAX] for part in text.split("\n")]
+
+
+def _bare(line: str) -> str:
+    for _ in range(2):  # the prefix may stand before or after the time
+        if (found := log_lines.moment(line)) and line.endswith(found[2]):
+            # Keep the indentation of frames.
+            indented = line[: len(line) - len(found[2])]
+            line = indented[len(indented.rstrip()) + 1 :] + found[2]
+        prefix = _PREFIX.match(line)
+        line = line[prefix.end() if prefix else 0 :]
+    return line
+
+
+def _told(text: str) -> str:
+    """Removes memory addresses, which differ from run to run, and cuts off long text."""
+    text = "".join(each for each in _ADDRESS.sub("0x…", text.rstrip()) if each.isprintable())
+    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 1]}…"
+
+
+class _Location(msgspec.Struct):
+    function: str = ""
+    file: str = ""
+    begin_line: int = 0
+
+
+class _Assertion(msgspec.Struct):
+    hit: bool
+    assert_type: str
+    message: str = ""
+    condition: bool = False
+    must_hit: bool = True
+    location: _Location | None = None
+    details: Any = None
+
+
+class _Event(msgspec.Struct):
+    antithesis_assert: _Assertion
+
+
+def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict[str, bool]]:
+    """Reads the output of the Antithesis SDK. Each line has the earliest and the latest time at which it was written.
+
+    Returns the failed assertions, and says for each `sometimes` and `reachable` whether it happened.
+    """
+    failed: dict[tuple[str, int], Match] = {}
+    sometimes: dict[str, bool] = {}
+    for line, earliest_ns, latest_ns in lines:
+        try:
+            said = msgspec.json.decode(line, type=_Event).antithesis_assert
+        except (msgspec.MsgspecError, RecursionError):  # the SDK also writes other events
+            continue
+        is_reach = said.assert_type == "reachability"
+        if said.assert_type == "sometimes" or (is_reach and said.must_hit):
+            happened = said.hit and (said.condition or is_reach)
+            sometimes[said.message] = sometimes.get(said.message, False) or happened
+        elif said.hit and (is_reach or not said.condition):
+            at = said.location or _Location()
+            frame = stack_traces.Frame(at.function, at.file, str(at.begin_line))
+            details = f" {msgspec.json.encode(said.details).decode()}" if said.details else ""
+            text = _told(f"{'reached' if is_reach else 'not true'}: {said.message}{details}")
+            where, between_ns = _told(str(frame)) if at.file else "", (earliest_ns, latest_ns)
+            match = Match(0, "assertion", text, latest_ns, between_ns, where, _told(said.message))
+            failed.setdefault((said.message, latest_ns), match)
+    return [*failed.values()], sometimes

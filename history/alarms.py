@@ -1,0 +1,61 @@
+"""Describes the exits of the nodes' processes, and the alarms in their logs. Both are recorded at the end of a run."""
+
+from typing import Literal
+
+import msgspec
+
+STARTING_CLUSTER = "the cluster had not formed yet"
+"""The cause of exits before the run. Some programs exit until the other nodes are ready, and are started again."""
+
+LEFT_CLUSTER = "sunder removed the node from the cluster"
+
+DELETED_POD = "sunder deleted the pod"
+
+
+class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The end of a process. It happened after `running_ns`, and no later than `at_ns`."""
+
+    node: str
+    how: str
+    """Such as `exit status 134`. Empty if this is unknown."""
+    running_ns: int
+    at_ns: int
+    cause: str = ""
+    """What sunder did to end the process, such as sending SIGKILL. Empty if it did nothing."""
+    program: str = ""
+    """The name of the program, if the node runs several."""
+
+
+class Processes(msgspec.Struct, frozen=True):
+    """The value of the observation `processes`."""
+
+    exits: tuple[Exit, ...] = ()
+    down: dict[str, str] = {}
+    """The nodes that did not serve clients at the end of the run, with the reasons."""
+
+
+Alarm = Literal["assertion", "crash", "sanitizer", "race", "thread", "recovered", "traceback", "disk"]
+"""The kinds of log lines that show a bug, the worst first."""
+
+Remark = Literal["exception", "expected", "last"]
+"""The other kinds of recorded lines: an exception that the program has handled, the text of an expected exit, and the
+last lines before an exit."""
+
+
+class Match(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A notable line in a node's log, or a failed assertion of the Antithesis SDK."""
+
+    line: int
+    """The number of the line, from 1. It is 0 for an assertion of the SDK."""
+    kind: Alarm | Remark
+    text: str
+    at_ns: int | None = None
+    """When the line was written."""
+    between_ns: tuple[int, int] | None = None
+    """The earliest and the latest possible time, by the harness's clock. None if only the node's clock is known."""
+    where: str = ""
+    """The top frames of the database's own code, with their files and lines."""
+    origin: str = ""
+    """The functions of these frames. Unlike `where`, they stay the same when other code changes."""
+    trace: tuple[str, ...] = ()
+    """The first lines of the report, with its stack trace."""
