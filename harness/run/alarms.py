@@ -36,7 +36,7 @@ TRACEBACK = "Traceback (most recent call last):"
 
 _PATTERNS: dict[Alarm, str] = {
     "race": r"WARNING: (?:DATA RACE|ThreadSanitizer: data race)",
-    "sanitizer": r"(?:ERROR|WARNING): \w+Sanitizer: |\.\w+:\d+(?::\d+)?: runtime error: ",
+    "sanitizer": r"(?:ERROR|WARNING): \w+Sanitizer: |\.[a-zA-Z]+:\d+(?::\d+)?: runtime error: ",
     "recovered": r"\bpanic serving |(?i:\brecover(?:ed|ing)(?: from)?(?: a)? panic\b|\bpanic recovered\b"
     r"|\bcaught (?:a )?panic\b)",
     "thread": r"\bthread '.*' (?:\(\d+\) )?(?:panicked at|has overflowed its stack)|Exception in thread \""
@@ -315,10 +315,10 @@ class _Log:
 
 def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:
     """Whether a line that looks like an alarm belongs to the report with these lines."""
-    if text.startswith("panic: ") and has_frames:
+    if text.startswith("panic: "):
         # A logger of Go prints the message with a trace, and then panics with the same message.
         is_first = not any(line.startswith("panic: ") for line in lines)
-        return is_first and lines[0].startswith(text.removeprefix("panic: "))
+        return is_first and text.removeprefix("panic: ") in lines[0]
     if text.lstrip().startswith(("SUMMARY: ", "Caused by: ")) or (text[:1].isspace() and "panic: " in text):
         return True
     is_repeated = _ADDRESS.sub("", text) in (_ADDRESS.sub("", line) for line in lines)

@@ -29,7 +29,7 @@ class Frame(NamedTuple):
 _SUFFIX = re.compile(r"::h[0-9a-f]{16}$|\[\.\.\.]|(?<=\w)\(.*")
 """Matches the hash of a Rust function, and the parameters of Go and C++ functions."""
 
-_PLACE = r"(?P<file>[^\s:()]+):(?P<line>\d+)"
+_PLACE = r"(?P<file>[^\s:()]*[a-zA-Z]):(?P<line>\d+)"
 _PYTHON = re.compile(r'\sFile "(?P<file>[^"]*)", line (?P<line>\d+),? in (?P<function>\S+)')
 _IN_ONE_LINE = (
     _PYTHON,
