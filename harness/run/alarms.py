@@ -80,7 +80,7 @@ _SIGN = re.compile(
 
 _COLOR = re.compile(r"\x1b\[[\d;]*m")
 _PREFIX = re.compile(
-    r"(?:[\w.-]+ *\| ?|\[[^]]{0,60}]:? |(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]: |std(?:out|err) [FP] )*"
+    r"(?:[\w.-]+ *\| ?|\[[^]]{0,60}]:? |(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]:(?: |$)|std(?:out|err) [FP] )*"
 )
 """Matches what supervisors and collectors put before each line."""
 _ADDRESS = re.compile(r"\b0x[0-9a-fA-F]{4,}\b")
@@ -354,7 +354,7 @@ def _unwrapped(line: str) -> list[str]:
     line = _COLOR.sub("", line).rstrip()
     fields = _fields(line)
     message = ": ".join(str(fields[name]).rstrip() for name in _FIELDS if fields.get(name))
-    if message:
+    if any(name in fields for name in _FIELDS):
         text = "\n".join([message, *(fields[name] for name in _TRACES if isinstance(fields.get(name), str))])
     else:
         text = _bare(line)

@@ -113,9 +113,9 @@ def test_faults_continue_after_the_engine_has_restarted_a_container(monkeypatch:
             client.api.unpause(node.container)
             client.api.kill(node.container)
             client.api.start(node.container)
-        assert (await world.cluster_state()).restarts == {"n1": STOPPED}
+        await world.cluster_state()
         seen = await world.cluster_state()
-        assert not seen.restarts
+        assert [(each.how, each.cause) for each in node.exits] == [(STOPPED, "")]
         assert set(seen.lost) == {f"{a}>{b}" for a, b in cut}
         assert seen.processes == {"n1": "paused"}
         assert (await world.inject(faults.Resume(("n1",)))).verified

@@ -140,7 +140,8 @@ def test_faults_have_an_effect_on_pods_and_continue_in_new_ones(
         assert old is not None
         cluster.delete(first)
         wait_for(lambda: runs(cluster, first) not in ("", old.uid), 60)
-        assert first in (await world.cluster_state()).restarts
+        await world.cluster_state()
+        assert [each.cause for each in world.node(first).exits] == ["sunder sent SIGKILL", ""]
         assert set((await world.cluster_state()).lost) == {f"{a}>{b}" for a, b in cut}
         assert abs(ask(world, first, "t") - time.time() - 3600) < 60
         assert (await world.inject(faults.HealPartition())).verified

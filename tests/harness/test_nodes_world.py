@@ -75,14 +75,15 @@ def test_the_previous_signal_handlers_are_restored_after_a_run() -> None:
 class FakeNode:
     """A node that only says what the test has set."""
 
-    has_left = False
+    has_left = lacks_faults = False
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.endpoint = ("", 0)
         self.program = SimpleNamespace(start_seconds=5)
         self.remote = SimpleNamespace(close=lambda: None)
-        self.restarts: list[str | NodeProblem | None] = []
+        self.problem: NodeProblem | None = None
+        self.noticed = 0
         self.starting = asyncio.Event()
         self.started = asyncio.Event()
         self.started.set()
@@ -105,11 +106,10 @@ class FakeNode:
 
     async def kill_children(self) -> None: ...
 
-    async def restarted(self) -> str | None:
-        found = self.restarts.pop() if self.restarts else None
-        if isinstance(found, NodeProblem):
-            raise found
-        return found
+    async def notice_exits(self) -> None:
+        if self.problem:
+            raise self.problem
+        self.noticed += 1
 
 
 class FakeNodes(Nowhere):
@@ -165,12 +165,13 @@ def test_the_log_says_why_a_node_never_became_ready(
         fake_world.run(main())
 
 
-def test_a_silent_machine_hides_no_restart_of_another_node(fake_world: NodesWorld) -> None:
+def test_a_silent_machine_hides_no_exit_of_another_node(fake_world: NodesWorld) -> None:
     async def main() -> None:
         await fake_world.start()
         one, two = (cast("Any", fake_world.node(name)) for name in fake_world.nodes)
-        one.restarts, two.restarts = [NodeProblem("no answer")], ["exit status 1"]
-        assert (await fake_world.cluster_state()).restarts == {"n2": "exit status 1"}
+        one.problem, two.noticed = NodeProblem("no answer"), 0
+        await fake_world.cluster_state()
+        assert two.noticed == 1
         absent = "no answer; the machine does not answer"
         assert await fake_world.absent() == {"n1": absent, "n2": absent}
 
