@@ -24,7 +24,7 @@ from sunder.checkers.verdict import (
     met,
     unmet,
 )
-from sunder.history.alarms import Exit, Match, Processes
+from sunder.history.alarms import STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.cluster_state import (
     EXITED,
     OUT_OF_MEMORY,
@@ -118,14 +118,13 @@ class _Node:
     def add(self, seen: Seen) -> None:
         ended, previous = seen.exit, self._previous.get(seen.exit.program)
         self._previous[ended.program] = ended
-        if ended.how not in FATAL_SIGNALS and (ended.cause or _is_by_own_fault(self._history, ended)):
-            self._caused += 1
-            return
         began_ns = previous.running_ns if previous else 0
         said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
         window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
         alarm = _alarm_before(ended, said)
-        if window is not None:
+        if _is_caused(self._history, ended, alarm):
+            self._caused += 1
+        elif window is not None:
             self.excepted.append(f"an exit of {self._node}, {window}")
         elif ended.how in FROM_OUTSIDE and (alarm is None or alarm.kind == "last"):
             how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
@@ -162,6 +161,15 @@ def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
         if found := [each for each in near if each.kind in kinds and each.line]:
             return max(found, key=lambda each: (each.between_ns or (0, 0))[1])
     return None
+
+
+def _is_caused(history: History, ended: Exit, alarm: Match | None) -> bool:
+    """Whether sunder has ended a process. One that panics while it shuts down or leaves the cluster has crashed."""
+    if not ended.cause and not _is_by_own_fault(history, ended):
+        return False
+    panicked = alarm is not None and alarm.kind == "crash" and alarm.between_ns is not None
+    is_orderly = ended.how in ("exit status 0", *FROM_OUTSIDE) or ended.cause == STARTING_CLUSTER
+    return ended.how not in FATAL_SIGNALS and (is_orderly or not panicked)
 
 
 def _is_by_own_fault(history: History, ended: Exit) -> bool:

@@ -17,7 +17,12 @@ T = TypeVar("T")
 
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
-Losses = Literal["causal", "lww", "lww-skewed"]
+Losses = Literal["causal", "lww", "lww-skewed", "register", "register-causal", "register-unordered"]
+"""What may replace a write (docs/checkers.md). The last three are for plain registers (checkers/overwrites.py)."""
+
+SessionKind = Literal["read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads"]
+
+SESSION_KINDS: tuple[SessionKind, ...] = get_args(SessionKind)
 
 Consistency = Literal["eventual", "serializable", "sequential", "ordered-sequential", "linearizable"]
 """The consistency levels of sets, counters, banks and ids, weaker ones first (checkers/consistency.py)."""
@@ -37,6 +42,10 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     one_ring: bool = False
     comes_to_rest: bool = False
     digests_seconds: float | None = None
+    same_hashes: bool = True
+    """Whether equal data has equal digests on all nodes. If not, the convergence time cannot be measured."""
+    seconds_max: Annotated[float, msgspec.Meta(gt=0)] | None = None
+    """The maximum time from the last heal until all replicas agree."""
 
 
 class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -85,6 +94,8 @@ class RegisterGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     """Whether registers must be linearizable, or only regular (`RegularRegister`)."""
     unread: Literal["unknown", "valid"] = "unknown"
     """The verdict if no read succeeded."""
+    versions: Literal["", "rising", "exact"] = ""
+    """What the numbers in `meta["version"]` of the answers must satisfy (checkers/versions.py)."""
 
     def first(self, key: Any) -> str | int | float | bool | None:
         """Returns the initial value of a register."""
@@ -110,6 +121,8 @@ class SessionGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     regular: bool = False
     """Whether a read must show everything that any client wrote or read before. If false, it must show at least what
     its own session wrote or read before."""
+    kinds: tuple[SessionKind, ...] = SESSION_KINDS
+    """The session guarantees that the system gives."""
 
     def reach(self, op: Operation) -> int:
         """Returns the number of home replicas that certainly took part in an operation."""
@@ -187,7 +200,7 @@ class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 TERMS: dict[str, Any] = {
-    "lost_writes": Losses,
+    "lost_writes": bool | Losses,
     "siblings": bool,
     "resurrection": bool,
     "convergence": bool | ConvergenceGuarantee,
@@ -195,6 +208,7 @@ TERMS: dict[str, Any] = {
     "durability": bool | DurabilityGuarantee,
     "linearizability": bool | RegisterGuarantee,
     "causal": bool,
+    "sequential": bool | Literal["ordered-sequential"],
     "counter": bool | CounterGuarantee,
     "set_full": bool | SetGuarantee,
     "transactions": bool | Literal[*LEVELS] | Isolation,
@@ -217,7 +231,9 @@ TERMS: dict[str, Any] = {
 ALSO_READ: dict[str, tuple[str, ...]] = {
     "resurrection": ("lost_writes", "convergence"),
     "convergence": ("lost_writes",),
-    "lost_writes": ("convergence",),
+    "lost_writes": ("convergence", "linearizability"),
+    "sessions": ("lost_writes", "linearizability"),
+    "sequential": ("linearizability",),
     "bank": ("transactions",),
     "logs": ("crashes",),
 }
@@ -235,7 +251,7 @@ def usual_guarantee(checker: str) -> Any:
 
     Returns None if the guarantee needs terms that only the user knows, such as a limit.
     """
-    return {"lost_writes": "causal", "outages": None, "properties": None}.get(checker, True)
+    return {"outages": None, "properties": None}.get(checker, True)
 
 
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:

@@ -21,6 +21,7 @@ SENTENCES = {
     "cut-clock": "Cut clock: {node} shortened a version clock after {what}, but {why}",
     "unrepaired-read": "Unrepaired read: {node} returned {what}, but {why}",
     "unrepaired-damage": "Unrepaired damage: {node} checked its whole log, but {why}",
+    "low-horizon": "Horizon too low: {node} claimed that replicas agree on {what}: {why}",
     "needless-failures": "Needless failures: {why} failed, although each of them could reach enough nodes all the time",
 }
 """Describes each kind of anomaly, worst first."""
@@ -34,7 +35,7 @@ class Broken(msgspec.Struct, frozen=True):
 
     kind: str
     why: str
-    ids: tuple[int, ...] = ()
+    ids: tuple[int | str, ...] = ()
     stored: dict[str, str] = {}
 
 
@@ -75,7 +76,7 @@ def _anomaly(history: History, look: Operation) -> Anomaly | None:
     return anomaly(broken.kind, look.key, text, steps, context=context)
 
 
-def _writes(history: History, look: Operation, ids: tuple[int, ...]) -> list[Operation]:
+def _writes(history: History, look: Operation, ids: tuple[int | str, ...]) -> list[Operation]:
     """Returns the latest puts of these ids. Without ids, returns the latest delete, because a tombstone has no id."""
     earlier = [
         op for op in history.once(History.by_key).get(look.key, ()) if op.index < look.index and op.possible

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sunder.checkers.verdict import conclude as conclude
     from sunder.harness.config.options import option as option
     from sunder.harness.config.settings import UsageProblem as UsageProblem
+    from sunder.harness.systems.answers import Siblings as Siblings
     from sunder.harness.systems.cluster import Cluster as Cluster
     from sunder.harness.systems.custom import System as System
     from sunder.harness.systems.driver import Client as Client
@@ -61,6 +62,7 @@ PUBLIC = {
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.config.options": ("option",),
     "harness.config.settings": ("UsageProblem",),
+    "harness.systems.answers": ("Siblings",),
     "harness.systems.cluster": ("Cluster",),
     "harness.systems.custom": ("System",),
     "harness.systems.driver": ("Client", "Node"),
@@ -101,6 +103,7 @@ def check(
     model: str | Model = "",
     isolation: str = "",
     initial: Any = ...,
+    nil_reads: str = "",
     checkers: Sequence[str] = (),
 ) -> Result:
     """Judges a history.
@@ -111,10 +114,11 @@ def check(
     `model` is the kind of object that the clients used, such as `register` or `set`, or your own `sunder.Model`. By
     default, it is guessed from the operations. `isolation` is the isolation level that transactions must have, such as
     `snapshot-isolation`, or the consistency level of sets, counters, banks and ids, such as `linearizable`. `initial` is the
-    value that every register held before the test. By default, it is guessed.
+    value that every register held before the test. By default, it is guessed. `nil_reads` says what a read of None from a
+    register means: `empty` or `failed`.
     `checkers` names the checkers to run instead of the default ones.
     """
-    return _result().check(history, model, isolation, initial, checkers)
+    return _result().check(history, model, isolation, initial, nil_reads, checkers)
 
 
 def _result() -> Any:

@@ -66,7 +66,7 @@ def _write(path: Path, output: Path | None, options: FormatOptions, allowed: All
         yield from _of_history(path, output, options, allowed)
     elif options != GUESS:
         raise UsageProblem(
-            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial and --isolation"
+            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, --nil-reads and --isolation"
         )
     else:
         with allowed.history(), allowed.step("report"):
@@ -80,9 +80,9 @@ def _is_bare_history(path: Path) -> bool:
     return path.is_file() and not (path.parent / run_files.SETTINGS).is_file()
 
 
-def _of_run(folder: Path, output: Path | None) -> Path:
-    results.refuse_links(folder)
-    saved = results.read_run(folder)
+def _of_run(path: Path, output: Path | None) -> Path:
+    results.refuse_links(results.find_run(path))
+    saved = results.read_run(path)
     history = read_journal(saved.folder / run_files.HISTORY)
     if saved.results is None or not saved.results.results:
         found = results.judged(history.header, judge(history, saved.settings.checkers))
