@@ -100,7 +100,8 @@ def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
     members = [each for each in findings if each.fingerprint == fingerprint]
     # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
     # names this checker.
-    checker = f"invalid: {fingerprint.partition('/')[0]}: "
+    checkers = ("logs", "crashes") if results.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
+    checker = tuple(f"invalid: {name}: " for name in checkers)
     example = next((each for each in members if each.sentence.startswith(checker)), members[0])
     return Bug(id=fingerprint, sentence=causes.reason(example.sentence), failure=fingerprint)
 

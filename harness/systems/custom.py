@@ -751,7 +751,8 @@ def _together(commands: Mapping[str, str]) -> str:
     """Returns a shell command that runs several programs. It records each exit, and starts the program again."""
     kept = (
         f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "
-        f"echo $? {shlex.quote(name)} >>{ENDED}; sleep 1; done &"
+        f"set -- $? {shlex.quote(name)}; echo $2 ended with status $1, and starts again; "
+        f"echo $1 $2 >>{PurePosixPath(ENDED).name}; sleep 1; done &"
         for name, command in commands.items()
     )
     return "\n".join([*kept, "wait"])

@@ -71,7 +71,11 @@ class Ignite(sunder.System):
     port = 10800
     start_seconds = restart_seconds = 90
     nemesis_interval_seconds = 20
-    exits_by_design = "a node that was cut off from the others stops itself"
+    # A node that was cut off from the others stops itself when it reaches them again.
+    expected_exits = tuple(
+        sunder.ExpectedExit(fault, "SEGMENTED", after_seconds=30)
+        for fault in ("partition", "network", "pause", "throttle")
+    )
     promises = {"append": "strict-serializable"}
     backups = sunder.option("number of backup copies of each partition", 2)
     persistence = sunder.option("whether data is stored on disk", "false", "true")

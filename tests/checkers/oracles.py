@@ -1063,5 +1063,5 @@ def logs(history: History) -> Expected:
             ]
             if match["kind"] != "disk" or not excuses:
                 words = "".join(" " if c.isdigit() else c for c in match["text"]).split()
-                found.add((match["kind"], None, (*words, match.get("where"))))
+                found.add((match["kind"], None, (node, *words, match.get("where"))))
     return _expected(found, bool(set(history.header.nodes) - set(looks[-1].value)))

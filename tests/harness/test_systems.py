@@ -340,6 +340,7 @@ def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path:
         ["bash", "-c", command],
         env={**os.environ, "OUT": str(out)},
         stdout=subprocess.PIPE,
+        cwd=tmp_path,
         start_new_session=True,
     ) as process:
         assert process.stdout is not None
@@ -348,6 +349,7 @@ def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path:
             time.sleep(0.01)
         os.killpg(process.pid, signal.SIGKILL)
     assert said == b"server's work ended with status 3, and starts again\n"
+    assert (tmp_path / "ended").read_text().startswith("3 server's work\n")
     assert sorted(out.read_text().splitlines()) == ["log of n1", "work", "work"]
 
 
