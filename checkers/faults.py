@@ -1,22 +1,55 @@
-"""Checks that the injected faults took effect: a run whose faults changed nothing proves nothing."""
+"""Proves that the faults of each family hit the database and lasted until their heal, and that the heals ended them.
+
+A run whose faults changed nothing proves nothing, and neither does a run whose faults never ended.
+"""
 
 from bisect import bisect_left
-from typing import Any, cast
+from collections.abc import Callable, Iterator, Sequence
+from itertools import pairwise, takewhile
+from typing import Any, NamedTuple, cast
 
-from sunder.checkers.verdict import Verdict, and_more, capped, conclude
-from sunder.history import cluster_state
+from sunder.checkers.verdict import Proof, Verdict, and_more, capped, conclude, guaranteed, met, unmet
+from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
-from sunder.history.op import LEFT_OUT, NEMESIS
+from sunder.history.op import LEFT_OUT, NEMESIS, Op
 
 UNCHANGED = "nothing changed"
 UNSEEN = "its probes showed no effect"
+NO_PACKETS = (
+    "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
+)
+
+BACKUP = "backup"
+"""The family of the fault that takes a backup. Healing this fault restores the backup (checkers/restore.py)."""
+
+HEAL_OF = {
+    "partition": "heal-partition",
+    "impair": "restore-links",
+    **dict.fromkeys(("kill", "stop", "power-loss", "wipe", "rollback"), "restart"),
+    **dict.fromkeys(("pause", "throttle"), "resume"),
+    **dict.fromkeys(("skew", "drift", "strobe"), "reset-clocks"),
+    **dict.fromkeys(("rot", "damage", "fail-fsync", "slow-fsync", "fill-disk"), "mend-disk"),
+    **dict.fromkeys(("join", "leave", "replace"), "settle-ring"),
+    "pause-clients": "resume-clients",
+    "cut-off-clients": "reconnect-clients",
+    "custom": "end-custom",
+}
+"""The heal of each fault that lasts."""
+
+ON_LINKS = ("partition", "impair")
+
+SPARE_PROCESSES = ("partition", "network", "clock", "client")
+"""The families whose faults and heals neither stop nor start the process of a node."""
+
+QUIET_NS = 2_000_000_000
+"""A database may send nothing over a link for this long, although it uses the link."""
 
 
 class Faults:
-    """The verdict is unknown if a requested type of fault never had an effect. In a schedule that the user wrote, every
-    single fault must have an effect.
+    """Proves the obligations `fault:<family>` and `heal:<family>`.
 
-    A partition had no effect if traffic still passed on a blocked link.
+    One fault of each family must have an effect. In a schedule that the user wrote, every fault must have one. No fault
+    may end before its heal, and every fault must have ended after its heal.
     """
 
     name = "faults"
@@ -26,46 +59,65 @@ class Faults:
             family: {"requested": 0, "verified": 0, "fired": 0} for family in history.header.families
         }
         idle = faults_without_effect(history)
-        named: list[dict[str, Any]] = []
+        named: list[tuple[str, dict[str, Any]]] = []
         cut: Any = None
-        for op in history.nemesis:
+        for position, op in enumerate(history.nemesis):
             stood, cut = cut, _blocked_links(op, cut)
-            seen = families.get(str(op.invoke.meta.get("family")))
+            seen = families.get(family_of(op))
             if seen is None:
                 continue
-            proof = evidence(op)
-            seen["fired"] += proof.get("fired") or 0
+            seen["fired"] += evidence(op).get("fired") or 0
             if op.invoke.meta.get("heal") or op.parent is not None:
                 continue  # part of the recovery, not a fault that the user requested
             seen["requested"] += 1
             why = idle.get(op.index)
-            if why is None:
+            if why is None and _packets(history, position) != 0:
                 seen["verified"] += 1
                 continue
             if why not in (UNCHANGED, UNSEEN):
-                seen.setdefault("error", why)
-            if op.f == "partition" and op.type == "ok" and cut is not None and cut == stood:
-                continue  # the same links were already cut
-            named.append(
-                {"event": op.index, "fault": name_of(op), "at_seconds": op.invoke.time / 1e9, "why": why}
+                seen.setdefault("error", why or NO_PACKETS)
+            if why is None or (op.f == "partition" and op.type == "ok" and cut is not None and cut == stood):
+                continue  # the database had no chance to use these links, or they were already cut
+            about = {"event": op.index, "fault": name_of(op), "at_seconds": op.invoke.time / 1e9, "why": why}
+            named.append((family_of(op), about))
+        for late in _left_out(history):
+            why = "the run ended before this fault was injected; make the run longer"
+            named.append((str(late.meta.get("family")), {**_planned(late), "why": why}))
+        proofs = [
+            proof
+            for family, seen in families.items()
+            if family != BACKUP
+            for proof in (
+                _effect(history, family, seen, [each for own, each in named if own == family]),
+                _healed(history, family),
             )
-        for late in faults_not_injected(history):
-            named.append({**late, "why": "the run ended before this fault was injected; make the run longer"})
+        ]
         inert = [family for family, seen in families.items() if not seen["verified"]]
-        reason = ""
-        if inert:
-            alike: dict[str, list[str]] = {}
-            for family in inert:
-                alike.setdefault(_summary(families[family]), []).append(family)
-            reason = "not tested: " + "; ".join(f"{', '.join(names)} ({why})" for why, names in alike.items())
-        elif named and history.header.config.get("faults"):
-            # The user asked for each of these faults. So report it if even one of them had no effect.
-            first = f"{named[0]['fault']} at {named[0]['at_seconds']:.3f} s ({named[0]['why']})"
-            reason = f"{_faults(len(named))} of the schedule had no effect: {first}{and_more(len(named) - 1)}"
-        elif not families:
-            reason = "the run requested no faults"
-        found = {"families": families, "inert": inert, **(capped("did_not_bite", named) if named else {})}
-        return conclude(history, self, undecided=reason, judged=bool(families), evidence=found)
+        missed = capped("did_not_bite", [each for _, each in named]) if named else {}
+        return conclude(
+            history,
+            self,
+            undecided="" if families else "the run requested no faults",
+            judged=bool(proofs),
+            evidence={"families": families, "inert": inert, **missed},
+            proofs=proofs,
+        )
+
+
+def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequence[dict[str, Any]]) -> Proof:
+    """Proves that the faults of a family had an effect until they were healed. `missed` are those that had none."""
+    name = f"fault:{family}"
+    if early := next(_early_ends(history, family), ""):
+        return unmet(name, early)
+    if not seen["verified"]:
+        return unmet(name, f"not tested: {family} ({_summary(seen)})")
+    if missed and history.header.config.get("faults"):
+        # The user asked for each of these faults. So report it if even one of them had no effect.
+        first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
+        more = and_more(len(missed) - 1)
+        return unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
+    stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
+    return met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}")
 
 
 def _blocked_links(op: Operation, before: Any) -> Any:
@@ -80,35 +132,39 @@ def _blocked_links(op: Operation, before: Any) -> Any:
 
 def faults_not_injected(history: History) -> list[dict[str, Any]]:
     """Returns the planned faults that were never injected because the run ended first."""
-    return [
-        {"fault": e.value.get("fault"), "at_seconds": (e.value.get("at_ns") or 0) / 1e9}
-        for e in history.harness_events
-        if e.process == NEMESIS and e.f == LEFT_OUT
-    ]
+    return [_planned(each) for each in _left_out(history)]
+
+
+def _left_out(history: History) -> list[Op]:
+    return [e for e in history.harness_events if e.process == NEMESIS and e.f == LEFT_OUT]
+
+
+def _planned(left_out: Op) -> dict[str, Any]:
+    return {"fault": left_out.value.get("fault"), "at_seconds": (left_out.value.get("at_ns") or 0) / 1e9}
 
 
 def faults_without_effect(history: History) -> dict[int, str]:
     """Returns the faults that had no effect, with the reason for each."""
-    after = _connectivity_after(history)
+    after = {
+        look.op.meta["fault"]: look.state
+        for look in history.once(_looks)
+        if look.op.meta.get("when") == "after" and isinstance(look.op.meta.get("fault"), int)
+    }
     return {
         op.index: why
-        for op in history.nemesis
-        if not op.invoke.meta.get("heal") and (why := _why_no_effect(op, evidence(op), after.get(op.index)))
+        for position, op in enumerate(history.nemesis)
+        if not op.invoke.meta.get("heal")
+        and (why := _why_no_effect(op, evidence(op), after.get(op.index)) or _bypassed(history, position))
     }
 
 
-def _connectivity_after(history: History) -> dict[int, cluster_state.ClusterState]:
-    looks = [o for o in history.observed("cluster-state") if o.meta.get("when") == "after"]
-    return {
-        o.meta["fault"]: seen
-        for o in looks
-        if isinstance(o.meta.get("fault"), int) and (seen := cluster_state.read_state(o.value)) is not None
-    }
+def family_of(fault: Operation) -> str:
+    return str(fault.invoke.meta.get("family"))
 
 
 def name_of(fault: Operation) -> str:
     """Returns the name of a fault. If a user has defined the fault, this is the name that the user chose."""
-    return str(fault.invoke.meta.get("family")) if fault.f == "custom" else fault.f
+    return family_of(fault) if fault.f == "custom" else fault.f
 
 
 def description(fault: Operation) -> dict[str, Any]:
@@ -148,7 +204,7 @@ def struck(history: History, fault: Operation) -> tuple[int, int] | None:
     return bisect_left(history.events, injected_ns, first, last, key=lambda event: event.time), injected_ns
 
 
-def _why_no_effect(op: Operation, proof: dict[str, Any], after: cluster_state.ClusterState | None) -> str:
+def _why_no_effect(op: Operation, proof: dict[str, Any], after: ClusterState | None) -> str:
     """Says why a fault had no effect. Returns an empty string if it had one."""
     if proof.get("verified") is True:
         carries = _links_with_traffic(op, after) if op.f == "partition" and after is not None else []
@@ -165,9 +221,53 @@ def _why_no_effect(op: Operation, proof: dict[str, Any], after: cluster_state.Cl
     return UNCHANGED if proof.get("before") == proof.get("after") else UNSEEN
 
 
-def _links_with_traffic(op: Operation, after: cluster_state.ClusterState) -> list[str]:
+def _links_with_traffic(op: Operation, after: ClusterState) -> list[str]:
     """Returns the blocked links that still carried traffic."""
-    return [f"{a}>{b}" for a, b in description(op).get("blocked") or () if after.carries(a, b)]
+    return [f"{a}>{b}" for a, b in _links(op) if after.carries(a, b)]
+
+
+def _links(fault: Operation) -> list[tuple[str, str]]:
+    """Returns the links that a fault cuts or impairs."""
+    return [(a, b) for a, b in description(fault).get("blocked") or description(fault).get("links") or ()]
+
+
+def _nodes(fault: Operation) -> list[str]:
+    return description(fault).get("nodes") or []
+
+
+def _later(history: History, position: int) -> Iterator[Operation]:
+    """Yields the faults and heals after the one at this position of `history.nemesis`, except refused ones."""
+    later = (history.nemesis[each] for each in range(position + 1, len(history.nemesis)))
+    return (op for op in later if op.possible)
+
+
+def _successor(history: History, position: int) -> Operation | None:
+    """Returns the operation that ends a fault on links: its heal, or the next fault of its kind."""
+    f = history.nemesis[position].f
+    return next((op for op in _later(history, position) if op.f in (f, HEAL_OF[f])), None)
+
+
+def _packets(history: History, position: int) -> int | None:
+    """Returns how many of the database's packets a fault on real links has hit. Returns None if they were not counted.
+
+    Simulated nodes have no other paths, so their packets need no proof.
+    """
+    if history.header.world == "sim" or history.nemesis[position].f not in ON_LINKS:
+        return None
+    end = _successor(history, position)
+    return evidence(end).get("fired") if end else None
+
+
+def _bypassed(history: History, position: int) -> str:
+    """Says that a fault on links hit no packet, although the nodes ran and had the time to send some."""
+    if _packets(history, position) != 0:
+        return ""
+    fault, end = history.nemesis[position], _successor(history, position)
+    assert end is not None
+    ends = {node for link in _links(fault) for node in link}
+    looks = _looks_between(history, fault.index, end.end)
+    disturbed = any(ends & {*look.state.processes, *look.state.restarts} for look in looks)
+    return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
 
 
 def links_still_cut(heal: Operation) -> list[str]:
@@ -180,6 +280,266 @@ def links_still_cut(heal: Operation) -> list[str]:
     if isinstance(lost, list):
         return cast("list[str]", lost)
     return [link for link, state in after.items() if state == "cut"]
+
+
+# Faults that ended before their heal
+
+
+class _Look(NamedTuple):
+    """An observation of all nodes and links."""
+
+    op: Operation
+    state: ClusterState
+
+
+def _looks(history: History) -> list[_Look]:
+    return [_Look(op, state) for op in history.observed("cluster-state") if (state := read_state(op.value))]
+
+
+def _looks_between(history: History, first: int, last: int) -> list[_Look]:
+    looks = history.once(_looks)
+    begin, end = (bisect_left(looks, index, key=lambda look: look.op.index) for index in (first, last))
+    return looks[begin:end]
+
+
+class _Sign(NamedTuple):
+    """Something that every observation must show until the operation `end`."""
+
+    nodes: tuple[str, ...]
+    is_gone: Callable[[ClusterState], bool]
+    text: str
+    """What an observation shows if the sign is gone."""
+    end: Operation | None
+
+
+def _early_ends(history: History, family: str) -> Iterator[str]:
+    """Describes the faults of a family that ended without a heal."""
+    for position, fault in enumerate(history.nemesis):
+        if (
+            family_of(fault) != family
+            or fault.f not in HEAL_OF
+            or evidence(fault).get("verified") is not True
+        ):
+            continue
+        if fault.f == "custom":
+            yield from _observed_end(history, position)
+        for sign in _signs(history, position):
+            if gone := _first_without(history, fault, sign):
+                yield (
+                    f"the {fault.f} ended at {gone.op.end_ns / 1e9:.0f} s without a heal: {sign.text}. "
+                    "Nothing else may change the nodes or their network during a run"
+                )
+
+
+def _signs(history: History, position: int) -> Iterator[_Sign]:
+    fault = history.nemesis[position]
+    about = description(fault)
+    if fault.f == "partition":
+        end = _successor(history, position)
+        for a, b in _links(fault):
+            yield _Sign((a, b), lambda s, a=a, b=b: s.carries(a, b), f"{a}>{b} carried packets again", end)
+    elif fault.f == "impair" and (
+        about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100
+    ):
+        end = _successor(history, position)
+        for a, b in _links(fault):
+            yield _Sign((a, b), lambda s, a=a, b=b: _is_sound(s, a, b), f"{a}>{b} was sound again", end)
+    elif fault.f == "skew" and not _clocks_move(history, position):
+        end = next((op for op in _later(history, position) if family_of(op) == "clock"), None)
+        for node in about.get("offsets_ns") or ():
+            text = f"the clock of {node} was right again"
+            yield _Sign((node,), lambda s, n=node: n not in (*s.clocks, *s.processes, *s.silent), text, end)
+    elif fault.f == "pause" or (HEAL_OF[fault.f] == "restart" and not _restarts_nodes(history)):
+        for node in _nodes(fault):
+            end = next((op for op in _later(history, position) if _may_start(op, node)), None)
+            yield _Sign((), lambda s, n=node: n not in s.processes, f"{node} ran again", end)
+
+
+def _is_sound(state: ClusterState, source: str, destination: str) -> bool:
+    return state.carries(source, destination) and f"{source}>{destination}" not in (*state.slow, *state.lossy)
+
+
+def _clocks_move(history: History, position: int) -> bool:
+    """Whether clocks drift or jump back and forth at the time of a fault. Then they may be right for a moment."""
+    since_reset = takewhile(lambda op: op.f != "reset-clocks", reversed(history.nemesis[:position]))
+    return any(op.f in ("drift", "strobe") for op in since_reset)
+
+
+def _restarts_nodes(history: History) -> bool:
+    """Whether killed nodes start without a heal: Kubernetes starts them, and so do membership changes."""
+    return history.header.world == "kubernetes" or "membership" in history.header.families
+
+
+def _may_start(op: Operation, node: str) -> bool:
+    """Whether a fault or heal may stop or start the process of a node. The user's own code can do this to any node."""
+    if op.f in ("custom", "end-custom") or family_of(op) == "membership":
+        return True
+    return family_of(op) not in SPARE_PROCESSES and node in _nodes(op)
+
+
+def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | None:
+    """Returns the observation from which on a sign of a fault was gone.
+
+    One observation is not enough if the next one shows the sign again, or if a node has just restarted, because sunder
+    needs a moment to inject the fault into a new process or container.
+    """
+    last = sign.end.end if sign.end else len(history)
+    looks = [
+        look
+        for look in _looks_between(history, fault.index, last)
+        if look.op.index > fault.end or look.op.meta == {"when": "after", "fault": fault.index}
+        if sign.end is None or look.op.index < sign.end.index or look.op.meta.get("when") == "before"
+    ]
+    if not looks or sign.is_gone(looks[0].state):
+        return None  # observations cannot show this fault
+    for look, following in pairwise([*looks[1:], None]):
+        assert look is not None
+        if sign.is_gone(look.state) and (
+            sign.is_gone(following.state) if following else _is_calm(look, sign)
+        ):
+            return look
+    return None
+
+
+def _is_calm(look: _Look, sign: _Sign) -> bool:
+    return look.state.restarts.keys().isdisjoint(sign.nodes or look.state.restarts)
+
+
+def _observed_end(history: History, position: int) -> Iterator[str]:
+    """Says that the method `observe` of a user's fault had its old value again before the heal.
+
+    If sunder has restarted the node in between, this restart has ended the fault.
+    """
+    fault = history.nemesis[position]
+    usual = _seen_before(fault) if not description(fault).get("instant") else {}
+    for node in filter(usual.__contains__, _nodes(fault)):
+        end = next((op for op in _later(history, position) if _may_start(op, node)), None)
+        if end is None or end.f != "end-custom" or family_of(end) != family_of(fault):
+            continue
+        if node in _seen_before(end) and _seen_before(end)[node] == usual[node]:
+            yield (
+                f"the fault {name_of(fault)} ended on {node} before its heal at {end.invoke.time / 1e9:.0f} s: "
+                f"`observe` returned {usual[node]!r} again. Let the fault last until `heal` ends it"
+            )
+
+
+def _seen_before(fault: Operation) -> dict[str, Any]:
+    seen: Any = evidence(fault).get("before")
+    return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
+
+
+# Heals
+
+
+def _healed(history: History, family: str) -> Proof:
+    """Proves that the last fault of each kind, and on each node, has ended."""
+    name = f"heal:{family}"
+    last: dict[tuple[str, str], int] = {}
+    """Maps each heal that is needed, with its node, to the position of the last fault that needs it."""
+    for position, op in enumerate(history.nemesis):
+        if family_of(op) == family and op.f in HEAL_OF and op.possible and not description(op).get("instant"):
+            per_node = HEAL_OF[op.f] in ("restart", "resume", "mend-disk", "end-custom")
+            for node in _nodes(op) if per_node else [""]:
+                last[HEAL_OF[op.f], node] = position
+    for (f, node), position in last.items():
+        fault = history.nemesis[position]
+        heals = [
+            op
+            for op in _later(history, position)
+            if op.f == f and op.type == "ok" and (not node or node in _nodes(op))
+            if f != "end-custom" or family_of(op) == family
+        ]
+        if not heals:
+            return unmet(name, f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed")
+        # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
+        problems = [
+            _remains(history, fault, heal, node) for heal in heals[: 1 if f == "restore-links" else None]
+        ]
+        if all(problems):
+            return unmet(name, problems[-1])
+    kinds = [SHOWN[f] for f in dict.fromkeys(f for f, _ in last)]
+    if kinds == [SHOWN["end-custom"]] and not any(map(_seen_before, heals_of(history, family))):
+        return met(name, "`heal` ran without an error; no `observe` shows its effect")
+    return met(name, "; ".join(kinds) or "no fault of this family needed a heal")
+
+
+def unhealed(history: History) -> list[str]:
+    """Returns the families whose faults may still be active at the end of the run."""
+    return [each for each in history.header.families if each != BACKUP and not _healed(history, each).is_met]
+
+
+def heals_of(history: History, family: str) -> list[Operation]:
+    """Returns the attempts to end a fault that the user has defined."""
+    return [op for op in history.nemesis if op.f == "end-custom" and family_of(op) == family]
+
+
+SHOWN = {
+    "heal-partition": "all links carried packets again",
+    "restore-links": "the links were as good as before",
+    "restart": "the nodes were started again",
+    "resume": "no node was paused any more",
+    "reset-clocks": "all clocks were right again",
+    "mend-disk": "the disks were mended, and the nodes were started again",
+    "settle-ring": "all changes of the members were completed or judged",
+    "resume-clients": "no client was paused any more",
+    "reconnect-clients": "clients reached the nodes again",
+    "end-custom": "`observe` showed the end of the fault",
+}
+"""What each heal has shown if it is proved."""
+
+
+def _remains(history: History, fault: Operation, heal: Operation, node: str) -> str:
+    """Says what was left of a fault after a heal. Returns "" if the fault has ended.
+
+    Whether a node that was started again serves clients is the node's own obligation.
+    """
+    verified, seen = evidence(heal).get("verified") is True, seen_after(heal)
+    if heal.f == "end-custom":
+        return _custom_remains(fault, heal, node)
+    if heal.f in ("restart", "mend-disk"):
+        return str(seen.get("problem") or "")
+    if verified:
+        return ""
+    later = [look.state for look in _looks_between(history, heal.end, len(history))]
+    match heal.f:
+        case "heal-partition" if cut := links_still_cut(heal):
+            cut = [str(link) for link in cut if all(link in state.lost for state in later)]
+            return f"the partition is only partly healed ({', '.join(cut)} still cut)" if cut else ""
+        case "restore-links" if any(all(_is_sound(s, *link) for link in _links(fault)) for s in later):
+            return ""
+        case "resume":
+            paused = seen.get(node, "paused") == "paused" and all(
+                s.processes.get(node) == "paused" for s in later
+            )
+            return f"resume had no visible effect: {node} is still paused" if paused else ""
+        case "reset-clocks" if any(not state.clocks for state in later):
+            return ""
+        case "settle-ring" if guaranteed(history, "convergence").get("one_ring"):
+            return ""  # the store has promised to settle its ring, so `convergence` judges this
+        case "settle-ring":
+            why = seen.get("refused") or seen.get("failed") or "no reason is known"
+            return f"a change of the members was never completed: {why}"
+        case _:
+            return f"{heal.f} had no visible effect"
+
+
+def _custom_remains(fault: Operation, heal: Operation, node: str) -> str:
+    name, seen = name_of(fault), seen_after(heal)
+    if seen.get(node) == "dead" and evidence(heal).get("verified") is not True:
+        return f"the fault {name} could not be ended on {node}, because this node is dead"
+    usual, during = _seen_before(fault), seen_after(fault)
+    is_observed = node in usual and node in _seen_before(heal) and usual[node] != during.get(node)
+    if is_observed and node in seen and seen[node] == during.get(node):
+        return (
+            f"the fault {name} is still active on {node}: `observe` returns {seen[node]!r} after `heal`, as during "
+            f"the fault, and not {usual[node]!r}. Correct `heal`"
+        )
+    left: Any = seen.get("unhealed")
+    if evidence(heal).get("verified") is True or (isinstance(left, list) and node not in left):
+        return ""
+    return (
+        f"the fault {name} is still active on {node}: {seen.get('problem') or '`heal` had no visible effect'}"
+    )
 
 
 def _faults(count: int) -> str:

@@ -188,6 +188,8 @@ TERMS: dict[str, Any] = {
     "outages": Literal[False] | OutageGuarantee,
     "logs": bool,
     "properties": PropertiesGuarantee,
+    "formation": bool,
+    "preload": bool,
 }
 """Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""
 

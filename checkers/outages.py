@@ -1,7 +1,7 @@
 """Measures what each fault cost the users of the database: how long no client was served, and how slow the answers were.
 
-The database counts as down while clients wait or are refused on most nodes, and no operation succeeds. So one slow node
-is not an outage, and neither is a time without requests. If only one kind of operation fails, such as `put` while a
+The database counts as down while most clients, or the clients of most nodes, wait or are refused, and no operation succeeds. So one
+slow node is an outage only if the clients depend on it, and a time without requests is none. If only one kind of operation fails, such as `put` while a
 database has no leader, this is an outage too.
 """
 
@@ -107,12 +107,14 @@ class Outages:
         longest = _longest(faults, complete, shortest_ns)
         for only, asked in _kinds(operations).items():
             kind_ns = max(shortest_ns, KIND_GAP * _mean_gap_ns(asked))
+            # A kind that fails even without faults may also fail between two outages by chance.
+            excused = max if _is_reliable(asked, faults) else sum
             partial = [
                 outage
                 for outage in _outages(history, asked, kind_ns, only)
                 # Count only the time outside of complete outages, because after a complete outage, it takes a moment
                 # until an operation of each kind has succeeded.
-                if outage.ns - sum(map(outage.common_ns, complete)) >= kind_ns
+                if outage.ns - excused([0, *map(outage.common_ns, complete)]) >= kind_ns
             ]
             longest = [
                 max(filter(None, both), key=lambda outage: outage.ns, default=None)
@@ -192,9 +194,17 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
 
 
 def _mean_gap_ns(operations: Sequence[Operation]) -> int:
-    """Returns the average time between two successes."""
-    times = [op.end_ns for op in operations if op.type == "ok"]
-    return (max(times) - min(times)) // (len(times) - 1) if len(times) > 1 else 0
+    """Returns the average time between two successes. Leaves out the longest one, which may be the outage."""
+    times = sorted(op.end_ns for op in operations if op.type == "ok")
+    gaps = sorted(later - earlier for earlier, later in pairwise(times))
+    usual = gaps[:-1] or gaps
+    return sum(usual) // len(usual) if usual else 0
+
+
+def _is_reliable(operations: Sequence[Operation], faults: Sequence[Fault]) -> bool:
+    """Whether all of these operations succeeded before the first fault."""
+    early = [op.type for op in operations if faults and op.end_ns < faults[0].op.invoke.time]
+    return {*early} == {"ok"}
 
 
 def _outages(
@@ -221,13 +231,17 @@ def _outages(
             waiting[gap].append(op)
             gap += 1
     clients = history.header.config.get("concurrency")
-    clients = clients if isinstance(clients, int) else sys.maxsize
-    nodes_min = min(len(history.header.nodes), clients) // 2 + 1
+    clients = clients if isinstance(clients, int) and clients > 0 else sys.maxsize
+    used = {op.node for op in operations} & {*history.header.nodes}
+    nodes_min = min(len(used or history.header.nodes), clients) // 2 + 1
     for (begin_ns, end_ns, before, after), asked in zip(gaps, waiting, strict=True):
         for part, until_ns in _without_silence(asked, clients, end_ns):
             from_ns = max(begin_ns, part[0].invoke.time)
             unserved = tuple(op for op in part if op is not after)
-            if until_ns - from_ns >= shortest_ns and len({op.node for op in unserved}) >= nodes_min:
+            # A client continues under a new number after an operation without an answer.
+            hit = {op.process % clients for op in unserved if isinstance(op.process, int)}
+            is_general = 2 * len(hit) > clients or len({op.node for op in unserved}) >= nodes_min
+            if until_ns - from_ns >= shortest_ns and is_general:
                 yield Outage(only, from_ns, until_ns, unserved, before, after)
 
 
@@ -276,6 +290,9 @@ def _longest(faults: Sequence[Fault], outages: Sequence[Outage], shortest_ns: in
         ):
             cause += 1
             begin_ns = times[cause]
+        elif cause < 0 and times[0] < outage.end_ns:
+            # A slow injection takes effect before it returns.
+            cause, begin_ns = 0, max(begin_ns, faults[0].op.invoke.time)
         known = found[cause] if cause >= 0 else None
         if cause >= 0 and outage.end_ns - begin_ns >= max(usual_ns, known.ns if known else 0):
             found[cause] = msgspec.structs.replace(outage, begin_ns=begin_ns)

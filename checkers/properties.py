@@ -3,17 +3,47 @@
 During the run, the harness polls every node repeatedly, and records each answer that differs from the node's previous answer.
 """
 
-from collections.abc import Iterator
-from typing import Any, cast
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Literal, cast
 
-from sunder.checkers.faults import evidence
+import msgspec
+
+from sunder.checkers.faults import HEAL_OF, description, evidence, family_of
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude
+from sunder.checkers.restore import Restored, restores
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    how_often,
+    met,
+    unmet,
+)
 from sunder.history.history import NEVER, History, Operation
+
+AFTERMATH_NS = 10_000_000_000
+"""For this long after a fault has ended, nodes may still answer with errors."""
+
+
+class Calls(msgspec.Struct, omit_defaults=True):
+    """How the calls of one property's method went on one node. The observation `evaluations` has one for each property."""
+
+    answers: int = 0
+    errors: int = 0
+    last: Literal["", "answered", "refused", "raised"] = ""
+    """How the last call ended. `refused` stands for the exceptions in `definite`, and for nodes without a connection."""
+    error: str = ""
+    """Why the last call brought no answer."""
+    slips: list[tuple[int, str]] = []
+    """The time and the text of exceptions with which the method's own code stumbled over a node's answer."""
 
 
 class Properties:
-    """A property under `always` must hold in every answer. A property under `sometimes` is only measured."""
+    """A property under `always` must hold in every answer, and must be evaluated until the end of the run. A property
+    under `sometimes` is only measured."""
 
     name = "properties"
     rank = ("violated", "contradiction", "went-back")
@@ -23,25 +53,104 @@ class Properties:
         answers: dict[str, list[Operation]] = {}
         for op in history.observed("property"):
             answers.setdefault(str(op.key), []).append(op)
+        restored = restores(history)
         found: list[Anomaly] = []
         for name, sentence in promised.always.items():
-            found += _violations(name, sentence, answers.get(name, []))
+            found += _contradictions(name, sentence, answers.get(name, []), restored)
         emptied = [(op.index, _end_of_loss(history, op)) for op in history.nemesis if op.f in LOSES_DATA]
         for name, sentence in promised.grows.items():
-            found += _steps_back(name, sentence, answers.get(name, []), emptied)
-        silent = [name for name in (*promised.always, *promised.grows) if name not in answers]
+            own = answers.get(name, [])
+            undone = [(each.begin, _settled(each, own) + 1) for each in restored]
+            found += _steps_back(name, sentence, own, [*emptied, *undone])
+        for name, sentence in (promised.always | promised.grows).items():
+            found += _violations(name, sentence, answers.get(name, []), restored)
         never = [
             sentence
             for name, sentence in promised.sometimes.items()
             if not any(op.value for op in answers.get(name, []))
         ]
+        calls = _calls(history)
         counts = {
             "answers": {name: len(ops) for name, ops in answers.items()},
             "never": never,
             "happened": [each for each in promised.sometimes.values() if each not in never],
         }
-        undecided = f"no node ever answered {', '.join(silent)}" if silent else ""
-        return conclude(history, self, found, undecided, evidence=counts)
+        proofs = [
+            _proof(history, name, answers.get(name, []), calls) for name in promised.always | promised.grows
+        ]
+        return conclude(history, self, found, evidence=counts, proofs=proofs)
+
+
+def _calls(history: History) -> list[tuple[Operation, dict[str, Calls]]]:
+    try:
+        return [(op, msgspec.convert(op.value, dict[str, Calls])) for op in history.observed("evaluations")]
+    except msgspec.ValidationError as problem:
+        raise Undecidable(f"the evaluations of the properties are malformed: {problem}") from None
+
+
+def _proof(
+    history: History,
+    name: str,
+    answers: Sequence[Operation],
+    calls: Sequence[tuple[Operation, dict[str, Calls]]],
+) -> Proof:
+    """Proves that a property was evaluated until the end of the run."""
+    obligation = f"property:{name}"
+    own = [(op.node, each[name]) for op, each in calls if name in each]
+    if not answers:
+        errors = [each.error for _, each in own if each.error]
+        return unmet(obligation, f"no node ever answered {name}" + (f": {errors[0]}" if errors else ""))
+    if not calls:
+        return met(obligation, f"{len(answers):,} different answers were recorded")
+    if problem := stopped(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
+        return unmet(obligation, problem)
+    for node, each in own:
+        for time_ns, error in each.slips:
+            if not _is_disturbed(history, time_ns):
+                return unmet(
+                    obligation,
+                    f"`{name}` raised {error} on {node} at {time_ns / 1e9:.0f} s, although no fault was active. {ADVICE}",
+                )
+    errors = sum(each.errors for _, each in own)
+    failed = f"; {errors:,} more calls got no answer" if errors else ""
+    nodes = ", ".join(str(node) for node, each in own if each.answers)
+    return met(obligation, f"evaluated {how_often(sum(each.answers for _, each in own))} on {nodes}{failed}")
+
+
+ADVICE = "Use `assert` if this breaks the property, or add the exception to `definite` if the node may refuse"
+
+
+def stopped(name: str, healthy: Mapping[str, Mapping[str, Calls]]) -> str:
+    """Says why a property is no longer evaluated on these healthy nodes. Returns "" if it still is."""
+    own = {node: calls.get(name, Calls()) for node, calls in healthy.items()}
+    for node, each in own.items():
+        if each.last == "raised":
+            return (
+                f"`{name}` still raised {each.error} at the end of the run, although {node} was healthy. "
+                f"It had answered {how_often(each.answers)} there. {ADVICE}"
+            )
+    if any(each.last == "answered" for each in own.values()):
+        return ""
+    errors = [f": {each.error}" for each in own.values() if each.error]
+    return f"no node answered `{name}` at the end of the run{''.join(errors[:1])}"
+
+
+def _is_disturbed(history: History, time_ns: int) -> bool:
+    """Whether a fault was active at this time, or had just ended."""
+    active = set[tuple[str, Any]]()
+    for op in history.nemesis:
+        if op.invoke.time > time_ns:
+            break
+        if op.end_ns + AFTERMATH_NS > time_ns or op.complete is None:
+            return True
+        heal = HEAL_OF.get(op.f, op.f)
+        heal = family_of(op) if heal == "end-custom" else heal
+        hit = {(heal, node) for node in description(op).get("nodes") or [None]}
+        if op.f in HEAL_OF and op.possible and not description(op).get("instant"):
+            active |= hit
+        elif op.f not in HEAL_OF:
+            active -= hit if description(op).get("nodes") else {each for each in active if each[0] == heal}
+    return bool(active)
 
 
 def _end_of_loss(history: History, fault: Operation) -> int:
@@ -53,21 +162,62 @@ def _end_of_loss(history: History, fault: Operation) -> int:
     return next((op.end for op in later if evidence(op).get("verified")), NEVER)
 
 
-def _violations(name: str, sentence: str, answers: list[Operation]) -> Iterator[Anomaly]:
-    """Finds answers that say that the property does not hold, and facts that contradict each other."""
-    first: dict[str, tuple[Operation, Any]] = {}
+def _settled(restore: Restored, answers: Sequence[Operation]) -> int:
+    """Returns the event after which no answer can stem from the time before the end of a restore.
+
+    A node may have answered before the restore ended, although the answer was recorded later.
+    """
+    first = {op.node: op for op in reversed(answers) if op.index > restore.end}
+    return max(
+        [restore.end, *(op.index for op in first.values() if op.end_ns < restore.end_ns + IN_FLIGHT_NS)]
+    )
+
+
+IN_FLIGHT_NS = 1_000_000_000
+
+
+def _violations(
+    name: str, sentence: str, answers: list[Operation], restored: Sequence[Restored]
+) -> Iterator[Anomaly]:
+    """Finds answers that say that the property does not hold. While a restore replaces the data, it need not hold."""
+    last = {op.node: op for op in answers}
     for op in answers:
-        answer: Any = op.value
-        if "violated" in op.meta:
+        if "violated" in op.meta and not any(
+            each.begin < op.index <= _settled(each, answers)
+            and (op is not last[op.node] or each.end == NEVER)
+            for each in restored
+        ):
             yield _violated(name, sentence, op)
-        elif isinstance(answer, dict):
-            for position, value in cast("dict[str, Any]", answer).items():
-                other, known = first.setdefault(position, (op, value))
-                if known != value:
-                    before, now = _differing(known, value)
-                    said = f"Broken promise: {sentence}. For {position}, {other.node} said {before}, but {op.node} said {now}"
-                    steps = [(other, f"{position}: {before}"), (op, f"{position}: {now}")]
-                    yield anomaly("contradiction", name, said, steps)
+
+
+def _contradictions(
+    name: str, sentence: str, answers: list[Operation], restored: Sequence[Restored]
+) -> Iterator[Anomaly]:
+    """Finds facts that contradict each other. A restore undoes the facts that were first seen after its backup began."""
+    first: dict[str, tuple[Operation, Any]] = {}
+    undone: dict[str, list[Any]] = {}
+    """The values that restores have undone. A node that lags behind may still show them."""
+    waiting, settled = [*restored], -1
+    for op in answers:
+        while waiting and op.index > waiting[0].begin:
+            restore = waiting.pop(0)
+            settled = _settled(restore, answers)
+            for position in [
+                each for each, (other, _) in first.items() if other.index > restore.backup_begin
+            ]:
+                undone.setdefault(position, []).append(first.pop(position)[1])
+        if settled == NEVER:
+            return  # the restore failed, so nothing is known about the data
+        facts = cast("dict[str, Any]", op.value) if isinstance(op.value, dict) else {}
+        for position, value in facts.items():
+            if value in undone.get(position, ()) or (op.index <= settled and position not in first):
+                continue
+            other, known = first.setdefault(position, (op, value))
+            if known != value:
+                before, now = _differing(known, value)
+                said = f"Broken promise: {sentence}. For {position}, {other.node} said {before}, but {op.node} said {now}"
+                steps = [(other, f"{position}: {before}"), (op, f"{position}: {now}")]
+                yield anomaly("contradiction", name, said, steps, obligation=f"property:{name}")
 
 
 def _differing(before: Any, now: Any) -> tuple[Any, Any]:
@@ -86,7 +236,8 @@ def _without(fact: dict[str, Any], same: set[str]) -> dict[str, Any]:
 def _violated(name: str, sentence: str, op: Operation) -> Anomaly:
     reason = f": {op.meta['violated']}" if op.meta["violated"] else ""
     step = (op, f"{op.node} showed that this does not hold{reason}")
-    return anomaly("violated", name, f"Broken promise on {op.node}: {sentence}{reason}", [step])
+    said = f"Broken promise on {op.node}: {sentence}{reason}"
+    return anomaly("violated", name, said, [step], obligation=f"property:{name}")
 
 
 LOSES_DATA = frozenset(
@@ -112,8 +263,6 @@ def _steps_back(
     """Finds numbers that became smaller on a node, unless a fault may have changed its data in the meantime."""
     highest: dict[str | None, Operation] = {}
     for op in answers:
-        if "violated" in op.meta:
-            yield _violated(name, sentence, op)
         if not isinstance(op.value, int | float):
             continue
         before = highest.setdefault(op.node, op)
@@ -124,6 +273,6 @@ def _steps_back(
                 f"Broken promise on {op.node}: {sentence}, but it went back from {before.value} to {op.value}"
             )
             steps = [(before, f"was {before.value}"), (op, f"was only {op.value}")]
-            yield anomaly("went-back", name, said, steps)
+            yield anomaly("went-back", name, said, steps, obligation=f"property:{name}")
         else:
             highest[op.node] = op

@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import malformed_guarantee
-from sunder.checkers.restores import timelines
+from sunder.checkers.restore import timelines
 from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude, promised
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
@@ -46,7 +46,17 @@ WHERE_PROMISED = (
 )
 """The expensive checkers. They run only on request, or if the history declares their guarantee."""
 
-OF_EVERY_SYSTEM = ("availability", "outages", "logs", "crashes", "properties", "faults")
+OF_EVERY_SYSTEM = (
+    "availability",
+    "outages",
+    "logs",
+    "crashes",
+    "properties",
+    "formation",
+    "preload",
+    "faults",
+    "restore",
+)
 """The checkers that apply to every system. All other checkers that run by default assume the rules of the built-in
 store, for example that a put without a context overwrites nothing."""
 
@@ -77,7 +87,10 @@ PROMISES = {
     "logs": "no node logs a crash or a failed assertion",
     "crashes": "no node exits unless a fault explains it",
     "properties": "the properties that you have defined hold at every moment",
-    "faults": "every requested fault has an effect",
+    "formation": "the nodes form one cluster before the first fault",
+    "preload": "the data that was there before the test survives it",
+    "faults": "every requested fault has an effect, and ends when it is healed",
+    "restore": "a restore brings back the data of the backup",
 }
 """The promise that each checker tests, in words."""
 

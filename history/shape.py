@@ -41,7 +41,10 @@ class _Harm(msgspec.Struct):
     """The part of a fault's description that checkers use."""
 
     blocked: list[tuple[str, str]] | None = None
+    links: list[tuple[str, str]] | None = None
     nodes: list[str] | None = None
+    offsets_ns: dict[str, int] | None = None
+    delay_ms: float = 0
 
 
 class _Evidence(msgspec.Struct):

@@ -11,6 +11,9 @@ DEAD = "dead"
 """What EndCustom records for a node whose process was dead. On this node, the fault ends when the process runs
 again."""
 
+UNHEALED = "unhealed"
+"""The entry in the evidence of EndCustom that lists the nodes on which the fault may still be active."""
+
 
 class EndCustom(OfNodes, frozen=True, tag="end-custom"):
     """Ends the faults of one family on these nodes."""

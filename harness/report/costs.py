@@ -39,12 +39,19 @@ def in_words(costs: Costs) -> str:
     >>> kill = Cost(event=9, fault="kill n1 at 12.0 s", down_seconds=4.2, p99_ms=35)
     >>> in_words(Costs(faults=(kill,), down_seconds={"kill": 4.2}, p99_ms_before=3))
     '4.2 s after kill n1 at 12.0 s; 99th percentile 35 ms instead of 3 ms'
+
+    During an outage, few operations are answered, so their latency may be lower than usual. It is then left out.
+
+    >>> in_words(Costs(faults=(kill,), down_seconds={"kill": 4.2}, p99_ms_before=40))
+    '4.2 s after kill n1 at 12.0 s'
     """
     worst = costs.faults[0]
     down, when = f"{_down(worst)} after {worst.fault}", ""
     if not worst.down_seconds:
         down, when = "never", f" after {worst.fault}"
     if worst.p99_ms is None or costs.p99_ms_before is None:
+        return down
+    if worst.down_seconds and worst.p99_ms <= costs.p99_ms_before:
         return down
     return f"{down}; 99th percentile {_ms(worst.p99_ms)}{when} instead of {_ms(costs.p99_ms_before)}"
 

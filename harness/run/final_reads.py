@@ -3,6 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
+import msgspec
+
+from sunder.checkers.faults import BACKUP
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.run.observation import OBSERVE_EVERY_NS, report_progress
 from sunder.harness.run.recovery import RETRY_NS
@@ -54,6 +57,16 @@ async def read_final_state(session: Session, new_key: str) -> None:
             if turn:
                 await world.sleep(int(interval_seconds * 1.25e9))
             await inspector.ask_all("exchanged", stage="rest")
+
+
+async def read_restored_markers(session: Session) -> None:
+    """Records whether each restore has brought back the marker of its backup."""
+    if BACKUP in session.test.families:
+        absent = await session.world.absent()
+        for marked in await session.system.restored_markers(
+            [n for n in session.world.nodes if n not in absent]
+        ):
+            session.recorder.observe("restored", msgspec.to_builtins(marked))
 
 
 def _keys(session: Session) -> list[str]:

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 from sunder.harness.run.client_faults import ClientFaults
 from sunder.harness.run.inspection import Inspector
@@ -20,7 +20,7 @@ from sunder.history.op import NEMESIS, PROBE, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.client import ClientFault, ClientLinkFault
-from sunder.nemeses.custom import DEAD, Custom, EndCustom
+from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.schedule import LEFT_STARTING, TimedFault
 from sunder.nemeses.target import is_late, nodes_in
@@ -70,6 +70,11 @@ def _destroyed(fault: faults.Fault) -> tuple[str, ...]:
 def _dead(evidence: faults.Evidence) -> tuple[str, ...]:
     """Returns the nodes on which a fault of the user's own code could not end, because they were dead."""
     return tuple(node for node, seen in evidence.after.items() if seen == DEAD)
+
+
+def _unhealed(evidence: faults.Evidence) -> tuple[str, ...]:
+    """Returns the nodes on which a fault of the user's own code is still active after its heal."""
+    return tuple(cast("list[str]", evidence.after.get(UNHEALED, [])))
 
 
 When = Literal["before", "after", "now"]
@@ -123,7 +128,7 @@ class FaultNemesis:
         self._turn = asyncio.Lock()
         self._looked_ns = -1 - RECENT_NS
         self._unended: list[EndCustom | faults.SettleRing] = []
-        """Heals that another fault has prevented. They are repeated when a fault has ended."""
+        """Heals that failed, perhaps because of another fault. They are repeated when a fault has ended."""
         self.standing: dict[str, type[faults.Fault]] = {}
         """Maps the name of each active fault to the class of its heal. The oldest fault comes first. The user's own
         faults appear under the name of their family."""
@@ -160,18 +165,16 @@ class FaultNemesis:
         return {faults.FAMILY_OF.get(name, name) for name in self.standing}
 
     async def heal_all(self) -> None:
-        """Ends all faults. Raises NodeProblem if a fault of the user's own code does not end."""
+        """Ends all faults. Repeats heals of the user's own code for a while, if they do not end their faults."""
         for heal in faults.healers(self.families, self.world.nodes):
             deadline_ns = self.world.now_ns() + HEAL_NS_MAX
-            done = await self._inject(heal)
+            done, repeated = await self._inject(heal), False
             while isinstance(heal, EndCustom) and not done.value.verified:
                 # Retry only on live nodes, because a node that is still dead now does not come back.
-                alive = tuple(node for node in heal.nodes if node not in _dead(done.value))
-                if not alive:
+                alive = tuple(node for node in _unhealed(done.value) if node not in _dead(done.value))
+                if not alive or (repeated and self.world.now_ns() > deadline_ns):
                     break
-                if self.world.now_ns() > deadline_ns:
-                    why = done.value.after.get("problem", "")
-                    raise NodeProblem(f"the fault {heal.family} could not be ended: {why}")
+                repeated = True
                 await self.world.sleep(HEAL_AGAIN_NS)
                 done = await self._inject(EndCustom(alive, heal.family))
 
@@ -209,10 +212,12 @@ class FaultNemesis:
             self.budget.renew()
         if not isinstance(fault, EndCustom):
             self.standing = {f: heal for f, heal in self.standing.items() if heal is not type(fault)}
-        elif dead := _dead(evidence):
-            self._unended.append(EndCustom(dead, fault.family))
+        elif not evidence.verified:
+            self._unended.append(EndCustom(_unhealed(evidence), fault.family))
         else:
             self.standing.pop(fault.family, None)
+        if isinstance(fault, Custom):  # a repeated heal must not end the new fault
+            self._unended = [heal for heal in self._unended if heal != faults.undo(fault)]
         if isinstance(fault, faults.SettleRing) and self._changing is None:
             self._note_changes(evidence)
         if isinstance(fault, faults.Harm) and evidence.verified and not faults.is_instant(fault):

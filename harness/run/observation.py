@@ -3,11 +3,17 @@
 from functools import partial
 from typing import Any, cast
 
+import msgspec
+
+from sunder.checkers.properties import Calls, stopped
 from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.load import Load
 from sunder.harness.run.session import Session, probes
 from sunder.harness.run.test import Progress
+from sunder.harness.systems.driver import Unreadable
+from sunder.harness.systems.properties import Violated
 from sunder.history.op import PROBE
+from sunder.workloads.connection import Definite, Indefinite
 
 OBSERVE_EVERY_NS = 499_999_999
 """The time between two observations. It is not a round number, because scheduled faults often start at round times. If an
@@ -16,6 +22,18 @@ observation and a fault had the same time, a replay could change their order.
 
 STATE_EVERY_OBSERVATIONS = 4
 """Every fourth observation also records the state of all nodes and links."""
+
+PROPERTIES_NS_MAX = 10_000_000_000
+"""How long to wait after the recovery until every healthy node answers about every property."""
+
+SLIPS_APART_NS = 1_000_000_000
+"""The minimum time between two recorded exceptions of one property on one node."""
+
+
+def record_formation(session: Session) -> None:
+    """Records what showed before the run that the nodes had formed a cluster."""
+    if session.system.formation is not None:
+        session.recorder.observe("formation", msgspec.to_builtins(session.system.formation))
 
 
 class Observation:
@@ -34,13 +52,15 @@ class Observation:
         self._answers: dict[tuple[str, str], dict[str, Any]] = {}
         """Maps each node and property to the latest value of each fact. An answer that is not a dict counts as one fact
         with an empty name."""
+        self._calls: dict[str, dict[str, Calls]] = {node: {} for node in session.world.nodes}
+        """Says for each node and property how its evaluations went."""
 
     def start(self) -> None:
         session = self._session
         if "properties" in session.system.guarantees():
             self._watching = [
                 session.world.spawn(
-                    session.system.watch_properties(node, partial(self._record_answer, node)),
+                    session.system.watch_properties(node, partial(self._record_call, node)),
                     name=f"properties-{node}",
                 )
                 for node in session.world.nodes
@@ -54,13 +74,51 @@ class Observation:
 
     async def stop(self, *, wait: bool = True) -> None:
         """Stops the observations. By default, waits until those in progress have ended."""
+        absent = await self._await_properties() if wait and self._watching else {}
         self._goes_on = False
         for task in self._watching:
             if task.done():
                 task.result()  # raises UsageProblem if the user's code is wrong
             task.cancel()
+        for node, calls in self._calls.items() if self._watching else ():
+            said = msgspec.to_builtins(calls)
+            self._session.recorder.observe(
+                "evaluations", said, node=node, healthy=wait and node not in absent
+            )
         for task in self._tasks if wait else ():
             await task
+
+    async def _await_properties(self) -> dict[str, str]:
+        """Gives properties that still fail some time, because a node may have just returned. Returns the absent nodes."""
+        world = self._session.world
+        end_ns, absent = world.now_ns() + PROPERTIES_NS_MAX, await world.absent()
+        promised = self._session.system.guarantees()["properties"]
+        names = [*promised.get("always", ()), *promised.get("grows", ())]
+        healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
+        while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
+            await world.sleep(OBSERVE_EVERY_NS)
+        return absent
+
+    def _record_call(self, node: str, name: str, answer: Any) -> None:
+        """Counts a call of a property's method. `answer` is what it returned or raised."""
+        calls = self._calls[node].setdefault(name, Calls())
+        if isinstance(answer, Definite | Indefinite):
+            calls.errors += 1
+            calls.last, calls.error = "refused" if isinstance(answer, Definite) else "raised", str(answer)
+            now_ns = self._session.world.now_ns()
+            # Before its first answer, a method may fail only because the clients have not written anything yet.
+            is_due = not calls.slips or now_ns - calls.slips[-1][0] > SLIPS_APART_NS
+            if isinstance(answer, Unreadable) and calls.answers and is_due:
+                calls.slips.append((now_ns, str(answer)))
+        elif answer is None:
+            calls.last, calls.error = "refused", "it returned None"
+        else:
+            calls.answers += 1
+            calls.last, calls.error = "answered", ""
+            is_violated = isinstance(answer, Violated)
+            self._record_answer(
+                node, name, None if is_violated else answer, str(answer) if is_violated else None
+            )
 
     def _record_answer(self, node: str, name: str, answer: Any, violation: str | None) -> None:
         """Records a node's answer about a property, if the answer has changed. If it is a dict of facts, records only

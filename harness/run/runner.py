@@ -9,12 +9,12 @@ from pathlib import Path
 from time import perf_counter
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.run.final_reads import read_final_state
+from sunder.harness.run.final_reads import read_final_state, read_restored_markers
 from sunder.harness.run.load import Load
-from sunder.harness.run.observation import Observation
+from sunder.harness.run.observation import Observation, record_formation
 from sunder.harness.run.outcomes import judged
 from sunder.harness.run.plans import plan
-from sunder.harness.run.preload import preload
+from sunder.harness.run.preload import preload, read_preloaded
 from sunder.harness.run.recovery import recover
 from sunder.harness.run.session import Session, record
 from sunder.harness.run.test import Outcome, Progress
@@ -54,6 +54,7 @@ async def live(session: Session) -> None:
 
         # Clients send operations, and the nemesis injects the planned faults. Even now, the database must keep its promises.
         session.recorder.begin("safety")
+        record_formation(session)
         observation.start()
         await load.run()
         if session.test.ends_with_clients:  # a quick replay judges only these operations
@@ -74,3 +75,5 @@ async def live(session: Session) -> None:
         session.recorder.begin("final")
         for part in session.parts():
             await read_final_state(part, new_key)
+        await read_restored_markers(session)
+        await read_preloaded(session)

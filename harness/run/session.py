@@ -138,7 +138,9 @@ def opened(
         seed=test.seed,
         nodes=world.nodes,
         # Take the guarantees from `promised`, which has all settings of this run. `system` may lack some of them.
-        guarantees=promised.guarantees() | ({"outages": {"seconds_max": limit}} if limit else {}),
+        guarantees=promised.guarantees()
+        | ({"outages": {"seconds_max": limit}} if limit else {})
+        | ({"preload": True} if settings.preload_mb else {}),
         families=test.families,
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=configuration.recorded(settings, system.drawn),

@@ -117,7 +117,8 @@ class Processes:
             await asyncio.sleep(0.01)
             after = self._states(numbers)
         reached = sum(after[name] == wanted for name in alive)
-        verified = bool(reached) or not isinstance(fault, PauseClients | KillClients)
+        harms = isinstance(fault, PauseClients | KillClients)
+        verified = bool(reached) if harms else "paused" not in after.values()
         mechanism = f"{sent.name} to the processes of clients"
         return Evidence(verified, mechanism, injected_ns, now_ns(), {**before}, {**after}, reached)
 

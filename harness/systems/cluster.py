@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from contextvars import ContextVar
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.config.settings import UsageProblem
@@ -19,6 +20,7 @@ from sunder.harness.worlds.nodes.remote import NodeProblem, write_file
 from sunder.workloads.connection import Definite, Indefinite
 
 if TYPE_CHECKING:
+    from sunder.harness.systems.backup import Taken
     from sunder.harness.systems.custom import System
 
 CLOSE_S = 1.0
@@ -58,8 +60,12 @@ class Cluster:
         self._running = running
         self._loop = asyncio.get_running_loop()
         self._rest_s = REST_S if has_faults else CALM_S
-        self.backup: Any = None
+        self.backup: Taken | None = None
         """The latest backup, until it is restored."""
+        self.restored: list[Taken] = []
+        self.marker_numbers = count()
+        self.observed: dict[tuple[str, str], tuple[object, object]] = {}
+        """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""
         self.unusable = set[str]()
         """The nodes that have left the cluster, or that are leaving or joining it."""
         self._changing = asyncio.Lock()
@@ -115,6 +121,11 @@ class Cluster:
         """The reason why no leader is known."""
         problems = "; ".join(f"{node}: {problem}" for node, problem in sorted(self._problems.items()))
         return f"no node says that it leads{f' ({problems})' if problems else ''}"
+
+    def follows(self, name: str) -> bool:
+        """Whether a node answers the question for the leader, and another node leads."""
+        leader = self.leader
+        return leader is not None and leader.name != name and name not in self._late
 
     def followed(self, current: Node | None) -> Node | None:
         """Returns the node that a client should use if it follows the leader. `current` is the node that the client uses now.

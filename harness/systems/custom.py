@@ -18,11 +18,13 @@ from typing import Any, ClassVar, TypeVar, cast
 
 import msgspec
 
+from sunder.checkers.faults import BACKUP
+from sunder.checkers.formation import Formed
 from sunder.checkers.models import MODELS
-from sunder.checkers.restores import BACKUP
+from sunder.checkers.restore import Marked
 from sunder.harness.config.options import Option, declared, option
 from sunder.harness.config.settings import Settings, UsageProblem, unknown
-from sunder.harness.systems import faults, guarantees, load, system
+from sunder.harness.systems import backup, faults, guarantees, load, system
 from sunder.harness.systems.client_process import Processes
 from sunder.harness.systems.cluster import LOOK_S, Cluster
 from sunder.harness.systems.driver import (
@@ -73,6 +75,8 @@ WHOLE_READS = ("get", "read", "txn", "balances")
 
 DAMAGES = ("wipe", "rollback", "rot", "fsync")
 """The fault families that destroy synced data. Most databases need an operator to repair such damage."""
+
+START_ORDERS = ("together", "first-alone", "one-by-one")
 
 SHIPPED = "sunder.harness.systems.databases"
 """The package with the shipped databases. Each module describes one."""
@@ -176,6 +180,11 @@ class System(system.System):
     """The smallest number of nodes that form a cluster."""
     start_seconds: ClassVar[float] = 300.0
     """The maximum time from the start of the nodes until all of them serve clients."""
+    start_order: ClassVar[str] = "together"
+    """How the nodes start at the beginning of a run: `together`, `first-alone` (the others start when the first node
+    accepts clients), or `one-by-one`. For a compose file, use `depends_on`."""
+    formation_seconds: ClassVar[float] = 20.0
+    """The maximum time until a write through one node is seen through all nodes that serve reads, before the first fault."""
     restart_seconds: ClassVar[float] = 60.0
     """The maximum time until a restarted node serves clients again."""
     last_read_seconds: ClassVar[float] = 30.0
@@ -315,6 +324,9 @@ class System(system.System):
     def asks_every_node(self) -> bool:
         return self.chosen_client.follow_leader != "all" and not self.settings.service
 
+    def nodes_with_all_data(self, nodes: Sequence[str]) -> Sequence[str]:
+        return nodes if self.asks_every_node or self.replicas_agree else ()
+
     @property
     def compares_replicas(self) -> bool:
         workload = WORKLOADS[self.settings.workload]
@@ -394,6 +406,10 @@ class System(system.System):
             yield f"{self.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"
         if {BACKUP, "membership"} <= {*self.settings.families}:
             yield "a restore starts all nodes, even those that have left the cluster: remove `backup` or `membership`"
+        if self.start_order not in START_ORDERS:
+            yield f"{self.name} has an {unknown('start_order', self.start_order, START_ORDERS)}"
+        elif self.start_order != "together" and self._compose:
+            yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {self.name}"
         if not self._port:
             yield f"{self.name} has no port: add `port = 5432` to the class, with the port that clients use"
         if not (self.standbys_serve or has_leader(self.client_type())):
@@ -404,8 +420,8 @@ class System(system.System):
             yield "running containers cannot be moved into the emulated machine: name an image or a compose file, or use --world docker"
         if self.settings.preload_mb > self.data_mb and self.settings.world != "ssh" and self.data:
             yield f"{self.settings.preload_mb} MB do not fit into the data directory: increase `data_mb` of {self.name}"
-        if self.settings.preload_mb and not hasattr(self.client_type(), "write"):
-            yield "--preload needs a method `write(key, value)` that can store text: add this method to the client"
+        if self.settings.preload_mb and not all(hasattr(self.client_type(), f) for f in NEEDED["register"]):
+            yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
         damaging = [family for family in self.settings.families if family in Disks.families]
         if self.settings.world == "ssh" and self.start and damaging:
             yield f"{', '.join(damaging)} could destroy the data of a database that sunder did not install: leave out these faults"
@@ -518,9 +534,17 @@ class System(system.System):
             directory_mb=self.data_mb,
             port=self._port,
             ready=self._ready(node),
+            after=self._starts_after(node, [*addresses]),
             start_seconds=self.start_seconds,
             restart_seconds=self.restart_seconds,
         )
+
+    def _starts_after(self, node: str, nodes: Sequence[str]) -> str:
+        """Returns the node that must accept clients before this one starts, or ""."""
+        position = nodes.index(node)
+        if not position or self.start_order == "together":
+            return ""
+        return nodes[position - 1 if self.start_order == "one-by-one" else 0]
 
     def _trees(self) -> dict[str, Path]:
         """Returns the local folders to copy to a node. The keys are their paths on the node."""
@@ -652,7 +676,7 @@ class System(system.System):
 
         return inject
 
-    async def watch_properties(self, node: str, record: Callable[[str, Any, str | None], None]) -> None:
+    async def watch_properties(self, node: str, record: Callable[[str, Any], None]) -> None:
         cluster, properties = self._cluster, properties_of(self.chosen_client)
         assert cluster is not None, "the nodes are running"
         async with contextlib.aclosing(
@@ -660,11 +684,10 @@ class System(system.System):
         ) as connection:
             while properties:
                 for name, about in properties.items():
-                    with contextlib.suppress(Definite, Indefinite):
-                        try:
-                            record(name, await connection.hold(name, about), None)
-                        except Violated as problem:
-                            record(name, None, str(problem))
+                    try:
+                        record(name, await connection.hold(name, about))
+                    except (Violated, Definite, Indefinite) as problem:
+                        record(name, problem)
                 await asyncio.sleep(LOOK_S)
 
     async def recovered(self) -> bool:
@@ -698,6 +721,15 @@ class System(system.System):
                 f"{self.name} was not ready after {self.start_seconds:g} s{formation.problem}: read the nodes' logs, or increase "
                 "`start_seconds`"
             ) from None
+        self.formation = await formation.prove()
+
+    async def prove_formation(self) -> Formed:
+        """Tests again whether the nodes share their data."""
+        assert self._formation is not None, "the nodes are running"
+        return await self._formation.prove()
+
+    async def restored_markers(self, nodes: Sequence[str]) -> list[Marked]:
+        return await backup.restored_markers(self._cluster, [*nodes]) if self._cluster else []
 
     async def _check_releases(self, node: RunningNode) -> None:
         """Raises UsageProblem if the folders of the releases do not contain the programs that the nodes run."""

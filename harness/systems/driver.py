@@ -45,11 +45,22 @@ SHARES = ("none", "half", "all")
 UNCHANGED = "changed nothing"
 """If a client's method returns False, the error of the operation ends with these words."""
 
+NO_CONNECTION = "no connection"
+"""If an operation was never sent, its error begins with these words."""
+
 _NUMBERS = count(10_000)
 """The numbers of clients that do not belong to a worker, such as those that look for the leader."""
 
 POLL_S = 0.05
 CLOSE_S = 1.0
+
+
+SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
+"""What Python raises if code gets data that it does not expect."""
+
+
+class Unreadable(Indefinite):
+    """The method of a property stumbled over what a node had answered."""
 
 
 class Node(NamedTuple):
@@ -241,7 +252,8 @@ class DriverConnection:
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
 
-        Raises Violated if the property does not hold, and UsageProblem if the method's code is wrong.
+        Raises Violated if the property does not hold, and UsageProblem if the method's code is wrong. Raises Unreadable
+        if the method could not handle the node's answer.
         """
         try:
             answer = await self._ask(name)
@@ -250,6 +262,8 @@ class DriverConnection:
             if isinstance(cause, AssertionError) and _is_own_line(cause, self._kind):
                 raise Violated(str(cause)) from None
             self._check_code(name, problem)
+            if isinstance(cause, SLIPS) and _is_own_line(cause, self._kind):
+                raise Unreadable(str(problem)) from cause
             raise
         return about.read(name, answer)
 
@@ -419,7 +433,7 @@ class DriverConnection:
             except BaseException as problem:
                 self.close()
                 if isinstance(problem, Exception):
-                    raise Definite(f"no connection: {describe(problem)}") from problem
+                    raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from problem
                 raise
         return self._client
 
@@ -431,7 +445,7 @@ class DriverConnection:
                     await asyncio.sleep(POLL_S)
                 return node
         except TimeoutError:
-            raise Definite("no connection: no node says that it leads") from None
+            raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
 
     async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         called = function(*arguments) if inspect.iscoroutinefunction(function) else None

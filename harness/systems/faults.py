@@ -21,7 +21,7 @@ from sunder.harness.systems.driver import Node, describe
 from sunder.harness.worlds.processes import states
 from sunder.harness.worlds.world import Unsupported
 from sunder.nemeses import custom
-from sunder.nemeses.custom import DEAD, Custom, EndCustom, Values
+from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
 from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS, Evidence
 
 POLL_S = 0.1
@@ -37,11 +37,13 @@ class Fault:
     name: ClassVar[str] = ""
     """The name for `--nemesis` and in schedules. By default, the name of the class, such as `read-only` for `ReadOnly`."""
     effect_seconds: ClassVar[float] = 5.0
-    """The maximum time from the injection until `observe` returns a different value."""
+    """The maximum time from `inject` or `heal` until `observe` returns a different value."""
     call_seconds: ClassVar[float] = 30.0
     """The maximum time of one call of `inject`, `heal` or `observe`."""
     affects: ClassVar[Literal["links", "processes", "database"]] = "database"
     """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
+    reverts: ClassVar[bool] = True
+    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
     world: ClassVar[str] = ""
     """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
     options: ClassVar[Mapping[str, Option]] = {}
@@ -129,6 +131,10 @@ async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[
             doubts = [f"`inject` returned no evidence on {name}" for name, seen in after.items() if not seen]
         doubts = [f"`inject` failed on {name}: {why}" for name, why in errors.items()] or doubts
         if errors or not (doubts and calls.own.observe) or time.monotonic() > deadline:
+            for name in before.keys() & after.keys():
+                if before[name] != after[name] and not fault.instant:
+                    usual, _ = cluster.observed.get((fault.family, name), (before[name], None))
+                    cluster.observed[fault.family, name] = usual, after[name]
             seen = after | errors | ({"problem": doubts[0]} if doubts else {})
             return Evidence(not doubts, mechanism, injected_ns, now_ns(), before, seen)
         await asyncio.sleep(POLL_S)
@@ -136,7 +142,7 @@ async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[
 
 async def _end(fault: EndCustom, calls: _Calls, now_ns: Callable[[], int]) -> Evidence:
     """Calls `heal` for all nodes whose process runs. If a process is dead, the result is not verified, because the
-    fault remains on this node until `heal` is called again."""
+    fault remains on this node until `heal` is called again. The same holds if `observe` still shows the fault."""
     running = {node.name: calls.cluster.running(node.name) for node in calls.nodes}
     # Skip dead processes, with two exceptions: sunder's own faults can be healed without the process, and if a fault
     # affects processes, `heal` may have to start them.
@@ -144,18 +150,46 @@ async def _end(fault: EndCustom, calls: _Calls, now_ns: Callable[[], int]) -> Ev
     asked = [] if heals_dead else [*running.values()]
     dead = {name for name, state in (await states(asked)).items() if state == "dead"}
     calls.nodes = [node for node in calls.nodes if node.name not in dead]
-    before, _ = await calls.of("observe")
+    before, _ = await calls.of("observe") if calls.own.reverts else ({}, {})
     _, errors = await calls.of("heal")
     injected_ns = now_ns()
+    problems = {name: f"`heal` failed on {name}: {why}" for name, why in errors.items()}
+    after: dict[str, object] = {}
+    deadline = time.monotonic() + calls.own.effect_seconds
+    while calls.own.reverts:
+        after, doubts = await _observed_after_heal(fault.family, calls, before)
+        if errors or not doubts or time.monotonic() > deadline:
+            problems = doubts | problems
+            break
+        await asyncio.sleep(POLL_S)
     for node in calls.nodes:
-        if node.name not in errors:
+        if node.name not in problems:
+            calls.cluster.observed.pop((fault.family, node.name), None)
             await running[node.name].keep_command(fault.family, "")
-    after, _ = await calls.of("observe")
     mechanism = f"`heal` of {type(calls.own).__name__}"
     seen = after | errors | dict.fromkeys(dead, DEAD)
-    if errors:
-        seen["problem"] = "; ".join(f"`heal` failed on {name}: {why}" for name, why in errors.items())
-    return Evidence(not (errors or dead), mechanism, injected_ns, now_ns(), before, seen)
+    if problems:
+        seen["problem"] = "; ".join(problems.values())
+    if problems or dead:
+        seen[UNHEALED] = sorted({*problems, *dead})
+    return Evidence(not (problems or dead), mechanism, injected_ns, now_ns(), before, seen)
+
+
+async def _observed_after_heal(
+    family: str, calls: _Calls, before: Mapping[str, object]
+) -> tuple[dict[str, object], dict[str, str]]:
+    """Returns what `observe` shows on each node, and the reasons why the fault may still be active on some of them.
+
+    A fault has ended if `observe` has its old value again. A new value is enough if `heal` has caused it.
+    """
+    after, errors = await calls.of("observe")
+    doubts: dict[str, str] = {}
+    for (own, name), (usual, during) in calls.cluster.observed.items():
+        if own == family and name in errors:
+            doubts[name] = f"`observe` failed on {name}: {errors[name]}"
+        elif own == family and name in after and usual != after[name] in (during, before.get(name, during)):
+            doubts[name] = f"`observe` still returns {after[name]!r} on {name} after `heal`"
+    return after, doubts
 
 
 def _set_options(own: Fault, options: Mapping[str, Option], values: Values) -> None:

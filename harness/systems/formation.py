@@ -1,4 +1,4 @@
-"""Waits until the cluster of a user's database has formed, and sets it up."""
+"""Waits until the cluster of a user's database has formed, sets it up, and proves that its nodes share their data."""
 
 from __future__ import annotations
 
@@ -6,15 +6,18 @@ import asyncio
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from itertools import cycle
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from sunder.checkers.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.config.settings import UsageProblem
 from sunder.harness.systems.cluster import Cluster
-from sunder.harness.systems.driver import DriverConnection, describe
+from sunder.harness.systems.driver import NO_CONNECTION, DriverConnection, describe
+from sunder.harness.systems.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.systems.properties import Violated, properties_of
 from sunder.harness.worlds.nodes.node import explained
 from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.worlds.processes import concurrently
 from sunder.workloads.connection import Definite, Indefinite
 
 if TYPE_CHECKING:
@@ -32,6 +35,17 @@ FIRST_READ_S = 30.0
 """The maximum time to wait until a node answers a read. If no node answers in time, the test starts anyway, because the
 client may have a bug.
 """
+
+REFUSAL_S = 2.0
+"""A node that refuses reads for this long, and may do so by design, is a standby."""
+
+TRIAL_S = 5.0
+"""How long to wait until the node that took a marker returns it. Otherwise, the client cannot use new keys."""
+
+OUTCOMES = ("saw", "missed", "standby")
+
+HOPELESS = (*MISTAKES, UsageProblem)
+"""Exceptions after which a client will not write a marker at the next attempt either."""
 
 
 @dataclass
@@ -117,3 +131,81 @@ class Formation:
             for name, about in properties_of(client).items():
                 with suppress(Definite, Indefinite, Violated):
                     await connection.hold(name, about)
+
+    async def prove(self) -> Formed:
+        """Writes a marker for each node through one node, and waits until each node that serves reads returns its own.
+
+        Each node has its own marker, because a read may take the value away, as `pop` of a user's model does.
+        """
+        if len(self.cluster.nodes) == 1:
+            return Formed()
+        clock, why = asyncio.get_running_loop(), "the client has no operations on keys of sunder's choice"
+        for method in methods(self.cluster):
+            try:
+                writer, markers, empty = await self._write_markers(method)
+                began = clock.time()
+                await self._await_own(writer, markers[writer], empty)
+            except FAILURES as problem:
+                why = str(problem)
+                continue
+            others = [node for node in markers if node != writer]
+            answers = await concurrently(self._await(node, markers[node], empty) for node in others)
+            seen = {writer: "saw", **dict(zip(others, answers, strict=True))}
+            saw, missed, standbys = (tuple(n for n in markers if seen[n] == each) for each in OUTCOMES)
+            silent = {node: error for node, error in seen.items() if error not in OUTCOMES}
+            return Formed(writer, saw, missed, standbys, silent, round(clock.time() - began, 1))
+        return Formed(unmarked=why)
+
+    async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
+        """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.
+
+        Raises one of FAILURES if no node accepts the writes in time.
+        """
+        clock = asyncio.get_running_loop()
+        end = clock.time() + self.system.formation_seconds
+        while True:
+            problems: list[Definite | Indefinite] = []
+            for writer in writers(self.cluster):
+                # Take new keys for each attempt, because a write without an answer may still take effect.
+                markers = {node.name: Marker.new(self.cluster, method) for node in self.cluster.nodes}
+                try:
+                    empty = await markers[writer].read(writer)
+                    for marker in markers.values():
+                        await marker.write(writer)
+                    return writer, markers, empty
+                except FAILURES as problem:
+                    problems.append(problem)
+            if clock.time() > end or all(isinstance(each.__cause__, HOPELESS) for each in problems):
+                raise problems[0]
+            await asyncio.sleep(POLL_S)
+
+    async def _await_own(self, writer: str, marker: Marker, empty: Any) -> None:
+        """Raises Definite if the node that took a marker does not return it, as after an UPDATE of a missing row."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TRIAL_S):
+                while await self._await(writer, marker, empty) != "saw":
+                    await asyncio.sleep(POLL_S)
+                return
+        raise Definite(f"{writer} accepted a write of a new key, but did not return it")
+
+    async def _await(self, node: str, marker: Marker, empty: Any) -> str:
+        """Reads a marker until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
+        clock = asyncio.get_running_loop()
+        began, outcome = clock.time(), ""
+        while True:
+            try:
+                if await marker.read(node) != empty:
+                    return "saw"
+                outcome = "missed"
+            except FAILURES as problem:
+                if outcome != "missed":
+                    outcome = "standby" if self._stands_by(node, problem) else str(problem)
+            waited = clock.time() - began
+            if waited > self.system.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
+                return outcome
+            await asyncio.sleep(POLL_S)
+
+    def _stands_by(self, node: str, problem: Exception) -> bool:
+        """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
+        is_expected = isinstance(problem, Definite) and not str(problem).startswith(NO_CONNECTION)
+        return is_expected or not self.system.standbys_serve or self.cluster.follows(node)

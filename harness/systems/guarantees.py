@@ -26,7 +26,7 @@ def of(system: System) -> dict[str, Any]:
     if isinstance(workload, Several):
         several = [of(system.only(part.name)) for part in workload.parts]
         return {checker: terms for each in several for checker, terms in each.items()}
-    found: dict[str, Any] = {"availability": True}
+    found: dict[str, Any] = {"availability": True, "formation": True}
     if not system.exits_by_design:
         found["crashes"] = True
     if system.compares_replicas:  # without the promise, differences are only measured

@@ -165,6 +165,7 @@ class DrainMachine(Fault):
 
     name = "drain-machine"
     world = "kubernetes"
+    reverts = False  # the pods stay on their new machines
     effect_seconds = 120.0
     call_seconds = 120.0
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, Protocol, TypeVar
 
 import msgspec
 
+from sunder.checkers.formation import Formed
+from sunder.checkers.restore import Marked
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Settings
 from sunder.harness.systems.probe import Probe
@@ -72,6 +74,8 @@ class System(Protocol):
     """Whether a read may start repairs that continue after the read has returned."""
     software: Mapping[str, str] = {}
     """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
+    formation: Formed | None = None
+    """What showed that the nodes had formed a cluster. None until the nodes run, or if the system needs no such proof."""
     isolated: bool = True
     """Whether the nodes' containers can reach only each other."""
     drawn: Mapping[str, Any] = {}
@@ -137,6 +141,10 @@ class System(Protocol):
         """Whether each node serves some of the clients. If so, the final reads go through every node."""
         return False
 
+    def nodes_with_all_data(self, nodes: Sequence[str]) -> Sequence[str]:
+        """Returns the nodes through which all data must be readable. Empty if only the clients' own path must have it."""
+        return nodes
+
     @property
     def compares_replicas(self) -> bool:
         """Whether the run ends by reading all keys through every node, even unused ones, to compare the replicas."""
@@ -155,12 +163,15 @@ class System(Protocol):
         """Returns whether the cluster serves clients again. Called after all faults have ended."""
         return True
 
-    async def watch_properties(self, node: str, record: Callable[[str, Any, str | None], None]) -> None:
+    async def watch_properties(self, node: str, record: Callable[[str, Any], None]) -> None:
         """Repeatedly asks a node about the user's own properties, until this task is cancelled.
 
-        Calls `record` with the name of a property, the node's answer, and the reason why the property does not hold.
-        The reason is None if the property holds.
+        Calls `record` with the name of a property, and with the node's answer or the exception that took its place.
         """
+
+    async def restored_markers(self, nodes: Sequence[str]) -> list[Marked]:
+        """Reads the marker of each restored backup through these nodes."""
+        return []
 
     def probe(self, transport: Transport, node: str) -> Probe | None:
         """Returns a probe of one node. Returns None if the system does not show the state of its nodes."""

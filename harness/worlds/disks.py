@@ -16,7 +16,7 @@ Each world has a function that handles requests to the disk of a node. The reque
     slow-fsync      makes each fsync take `factor` times as long
     fill            fills the disk
     mend            ends `fail-fsync`, `slow-fsync` and `fill`; returns as `fired` how many operations they affected, if
-                    they were counted
+                    they were counted, and `full` if the disk is still full
 
 The answer to `probe` contains counters: `unsynced` writes, writes `at_risk` (unsynced, in files whose names are
 durable), `failed` and `late` syncs, and `refused` appends.
@@ -112,7 +112,9 @@ class DiskFaults:
                 answers = await self._ask_all(nodes, "mend")
                 started = await processes.restart(self._controlled(nodes), self.now_ns)
                 fired = [answer["fired"] for answer in answers.values() if "fired" in answer]
-                return started.before, started.after, started.verified, sum(fired) if fired else None
+                left = [f"the disk of {node} is still full" for node in nodes if answers[node].get("full")]
+                after = started.after | ({"problem": left[0]} if left else {})
+                return started.before, after, started.verified and not left, sum(fired) if fired else None
 
     async def _lose_power(self, nodes: tuple[str, ...]) -> Seen:
         """Kills the nodes and drops their unsynced writes. If there were none, the fault is not verified, because a

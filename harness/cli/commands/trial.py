@@ -10,6 +10,7 @@ from typing import Any, cast
 import click
 from msgspec.structs import replace
 
+from sunder.checkers.formation import Formed
 from sunder.checkers.registry import check_all
 from sunder.harness.cli.options import FILE, count_option
 from sunder.harness.cli.settings_options import with_settings
@@ -51,7 +52,8 @@ def try_(file: Path, **flags: Any) -> int:
     """Check a database of your own and its client.
 
     Starts the nodes, and lets one client perform some operations of each workload that the client supports. Then kills all nodes
-    but one, and starts them again. If something is wrong, it says what to change.
+    but one, and starts them again. Before and after this, a write through one node must be seen through the others.
+    If something is wrong, it says what to change.
 
     \b
         sunder try postgres.py
@@ -87,11 +89,13 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
     began = time.monotonic()
     await world.start()
     _ok("all nodes are ready", began)
+    if not _has_formed(system.formation, began):
+        return []
     if leader := system.leader_now:
         screen.out(f"{screen.paint('ok', 'green')}     {leader} leads")
     node = leader or world.nodes[0]  # other nodes may refuse writes
     working: list[str] = []
-    suffix = system.suffix
+    first, suffix = system.settings, system.suffix
     for name in system.workloads:
         if system.lacks_promise(name):
             continue
@@ -119,7 +123,22 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
                 )
                 return []
             _ok(f"{', '.join(others)} {what}", began)
+        began = time.monotonic()
+        system.settings = first
+        if not _has_formed(await system.prove_formation(), began, "after the restart, "):
+            return []
     return working
+
+
+def _has_formed(formed: Formed | None, began: float, when: str = "") -> bool:
+    """Prints whether the nodes share their data. Returns False if they do not."""
+    if formed is None:
+        return True
+    if problem := formed.problem():
+        screen.prose(f"{screen.paint('wrong', 'red')}  {when}{problem}")
+    elif formed.saw:
+        _ok(when + formed.summary(), began)
+    return not problem
 
 
 def _ok(what: str, began: float) -> None:

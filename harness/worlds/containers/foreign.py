@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Iterable
 from concurrent.futures import wait
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,14 @@ import docker.types
 import msgspec
 
 from sunder.harness.machine import limits
+from sunder.harness.machine.processes import is_alive
 from sunder.harness.worlds.containers.compose import Service
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     COPY_S,
     GUARD,
     GUARDS_LABEL,
+    OWNER_LABEL,
     RESTORE_S,
     DockerProblem,
     Engine,
@@ -113,6 +116,7 @@ class ForeignContainers(Containers):
         if self._running:
             await self._create(self._check_engine)
             self._folder.mkdir(parents=True, exist_ok=True)
+            await self._create(self._wait_for_others)
             return await self._create(self._find)
         addresses = await super().prepare()
         waiting = {name: each for name, each in self._services.items() if each.image or each.build}
@@ -131,6 +135,10 @@ class ForeignContainers(Containers):
         try:
             client, helper = await self._create(self._make_helper, node)
         except docker.errors.APIError as trouble:
+            if self._running and trouble.status_code == HTTPStatus.CONFLICT:
+                raise DockerProblem(
+                    f"Another run has just begun to test {node}: wait until it ends."
+                ) from None
             raise DockerProblem(
                 "The engine could not start the container that injects faults. This container needs an engine that runs as root: "
                 f"{trouble.explanation}"
@@ -182,6 +190,21 @@ class ForeignContainers(Containers):
             done, _ = wait(ended, RESTORE_S)
             self._has_faults = len(done) < len(ended) or not all(each.result() for each in ended)
         super().release()
+
+    def _wait_for_others(self) -> None:
+        """Raises DockerProblem if another run tests one of the containers, because each run would end the other's faults.
+
+        If the other run was killed, waits until its helpers have ended its faults and are gone.
+        """
+        deadline = time.monotonic() + RESTORE_S
+        with open_engine() as client:
+            for node in self._nodes:
+                while (other := _guard_of(client, node)) is not None:
+                    if is_alive(other.get(OWNER_LABEL, "")):
+                        raise DockerProblem(f"Another run tests {node}: wait until it ends.")
+                    if time.monotonic() > deadline:
+                        raise DockerProblem(f"A killed run has left faults on {node}: run `sunder reap`.")
+                    time.sleep(POLL_S)
 
     def _find(self) -> dict[str, str]:
         """Finds the running containers, and returns their addresses."""
@@ -254,11 +277,15 @@ class ForeignContainers(Containers):
         client = engine()
         self._clients.append(client)
         api = client.api
+        # The engine gives a name to only one container. So only one run can guard a container, even if two start together.
+        name = (
+            f"sunder-guard-{self._ids[node][:12]}" if self._running else f"sunder-{self.run_id}-helper-{node}"
+        )
         made = api.create_container(
             self._image,
             ["infinity"],
             entrypoint=["sleep"],
-            name=f"sunder-{self.run_id}-helper-{len(self._clients)}",
+            name=name,
             labels=labels(self.run_id) | ({GUARDS_LABEL: self._ids[node]} if self._running else {}),
             host_config=api.create_host_config(
                 cap_add=list(HELPER_RIGHTS),
@@ -302,6 +329,16 @@ class ForeignContainers(Containers):
             mode = "rw" if mount["RW"] else "ro"  # a read-only volume may contain the user's own files
             binds.append(f"{mount.get('Name') or mount['Source']}:{place}:{mode}")
         return binds
+
+
+def _guard_of(client: Engine, container: str) -> dict[str, str] | None:
+    """Returns the labels of the helper that guards a container. Returns None if there is none."""
+    try:
+        guarded = client.api.inspect_container(container)["Id"]
+    except docker.errors.NotFound:
+        return None
+    helpers = client.api.containers(all=True, filters={"label": f"{GUARDS_LABEL}={guarded}"})
+    return helpers[0]["Labels"] if helpers else None
 
 
 def _service(node: str, program: Program) -> Service:

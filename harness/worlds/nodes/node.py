@@ -22,6 +22,8 @@ POLL_S_MAX = 0.2
 WARN_S = 30.0
 CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
+SILENT = "no answer"
+"""Why a connection attempt failed, if it was not even refused."""
 CHILDREN_END_S = 2.0
 """The maximum time to wait until killed child processes have disappeared."""
 
@@ -58,10 +60,28 @@ def explained(name: str, reason: Callable[[], str]) -> Generator[None]:
 
 
 class Peer(NamedTuple):
-    """The IPv4 address of a node, and the hardware address of its interface."""
+    """The IPv4 address of a node, the hardware address of its interface, and its other addresses."""
 
     address: str
     mac: str
+    others: tuple[str, ...] = ()
+    """The node's addresses in other networks, and its IPv6 addresses."""
+    callers: tuple[str, ...] = ()
+    """The addresses from which the node is controlled over SSH."""
+
+    @property
+    def ipv4(self) -> list[str]:
+        return [self.address, *(each for each in self.others if ":" not in each)]
+
+    @property
+    def ipv6(self) -> list[str]:
+        return [each for each in self.others if ":" in each]
+
+    def seen_from(self, receiver: Peer) -> Peer:
+        """Leaves out the addresses that the receiver must not block: those that it has itself, such as that of a
+        bridge for containers, and those from which it is controlled."""
+        spared = {receiver.address, *receiver.others, *receiver.callers}
+        return self._replace(others=tuple(each for each in self.others if each not in spared))
 
 
 class NotReady(NodeProblem):
@@ -257,7 +277,14 @@ class RunningNode:
 
     async def unready(self) -> str:
         """Returns why the program does not serve clients, or "" if it does."""
-        return await self.program.ready(*self.endpoint)
+        problem = await self.program.ready(*self.endpoint)
+        # A tunnel accepts connections even if the program is dead, and some clients send nothing when they connect.
+        return problem or ("its process does not run" if self.tunnel_port and await self._is_gone() else "")
+
+    async def _is_gone(self) -> bool:
+        with contextlib.suppress(NodeProblem):  # the machine may still come back
+            return await self.state() == "dead"
+        return False
 
     async def answers(self, limit_s: float) -> bool:
         """Waits until the program is ready.
@@ -332,6 +359,6 @@ async def connection_problem(address: str, port: int) -> str:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(address, port)
     except OSError as problem:  # includes TimeoutError
-        return f"port {port} does not accept connections ({problem.strerror or 'no answer'})"
+        return f"port {port} does not accept connections ({problem.strerror or SILENT})"
     writer.close()
     return ""

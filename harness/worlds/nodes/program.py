@@ -47,6 +47,8 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     """The port for requests of clients."""
     ready: Ready
+    after: str = ""
+    """The node that must be ready before this one starts for the first time."""
     start: str = ""
     """The command with which a host's service manager starts the program. If it is set, `command` is ignored."""
     stop: str = ""

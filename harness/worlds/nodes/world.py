@@ -58,6 +58,8 @@ class NodesWorld:
         self._families = ("partition", *families)
         self._begin = begin
         self._nodes: dict[str, RunningNode] = {}
+        self._made = {name: asyncio.Event() for name in self.nodes}
+        self._ready = {name: asyncio.Event() for name in self.nodes}
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -98,7 +100,7 @@ class NodesWorld:
     # Start and stop
 
     async def start(self) -> None:
-        """Starts all nodes at the same time, and waits until they are ready. Raises NodeProblem if this fails.
+        """Starts all nodes, and waits until they are ready. Raises NodeProblem if this fails.
 
         If the nodes are already running, only sets the run's clock to zero.
 
@@ -148,10 +150,20 @@ class NodesWorld:
                 raise NotReady(
                     f"There is no directory {tree}: give the directory that contains the package `{tree.name}`."
                 )
+        if program.after and program.image:  # the container of an image starts its program at once
+            await self._made[program.after].wait()
+            await self._await_node(self._nodes[program.after])
         self._nodes[name] = await self.provider.machine(name, program)
+        self._made[name].set()
 
     async def _start_node(self, node: RunningNode) -> None:
+        if node.program.after:
+            await self._ready[node.program.after].wait()
         await node.launch()
+        await self._await_node(node)
+        self._ready[node.name].set()
+
+    async def _await_node(self, node: RunningNode) -> None:
         with explained(node.name, lambda: node.obstacle):
             is_ready = await node.answers(node.program.start_seconds)
         if not is_ready:

@@ -110,6 +110,11 @@ def is_probe(packet: bytes) -> bool:
     return int.from_bytes(packet[header + 2 : header + 4], "big") == TRAIN_PORT
 
 
+def is_discovery(packet: bytes) -> bool:
+    """Whether the kernel sent this packet to find its IPv6 neighbours: ICMPv6, perhaps after a hop-by-hop header."""
+    return len(packet) >= 40 and packet[0] >> 4 == 6 and packet[6] in (0, socket.IPPROTO_ICMPV6)
+
+
 class Shape:
     """The impairment of all packets from one source. Times are nanoseconds of the monotonic clock."""
 
@@ -265,7 +270,7 @@ class Queues:
             self.netlink.send(verdict(queue, packet, accept=True))
             return
         due_ns, met = shape.fate(time.monotonic_ns(), len(content))
-        if met and not is_probe(content):
+        if met and not is_probe(content) and not is_discovery(content):
             for fate in met:
                 self.hit[fate] += 1
         if due_ns < 0:

@@ -3,8 +3,9 @@
 The rules are in the chain SUNDER of the receiving node. The module traffic.py uses another chain for impaired links.
 `iptables-restore --noflush` replaces all rules of one chain atomically.
 
-IPv4 rules match the address of the sending node. IPv6 rules match its hardware address, because a node may have several
-IPv6 addresses. Packets from clients are never blocked.
+The rules match every address of the sending node, in all its networks. IPv6 rules also match its hardware address, because
+a node may get new IPv6 addresses at any time. Packets from clients are never blocked. The rules count the packets of the
+database that they stop, which proves that the database had no other path.
 """
 
 from __future__ import annotations
@@ -32,6 +33,11 @@ MAC = """\
 link=$(ip -o -4 addr show to {} 2>/dev/null | awk '{{ print $2; exit }}')
 cat /sys/class/net/${{link:-eth0}}/address"""
 """Prints the hardware address of the interface with the IPv4 address `{}`. Without the command `ip`, uses eth0."""
+
+ADDRESSES = """\
+ip -o addr show 2>/dev/null | awk '$2 != "lo" { sub("/.*", "", $4); print "address", $4 }'
+[ ! -d /run/sshd ] || ss -Htnp state established | awk '/"sshd/ { sub(":[0-9]+$", "", $4); gsub(/[][]|::ffff:|%.*/, "", $4); print "caller", $4 }'"""
+"""Prints the addresses of a node, and those of its SSH clients."""
 
 PROBES = f"-p udp --dport {TRAIN_PORT} -j DROP"
 """The iptables rule that drops the harness's own datagrams. It comes first, so that the next rule counts only other packets."""
@@ -122,6 +128,8 @@ class Partitioner(Firewall):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._faults = PartitionFaults(MECHANISM, self.now_ns, self._replace, self._carrying)
+        self._stopped = 0
+        """How many packets were stopped before the rules were last renewed. A renewal resets the counters."""
 
     @staticmethod
     def supports(printed: str) -> dict[str, Support]:
@@ -135,7 +143,8 @@ class Partitioner(Firewall):
 
     async def _create_chain(self, node: RunningNode) -> None:
         await super()._create_chain(node)
-        node.peer = Peer(node.address, (await node.remote.run(MAC.format(node.address))).output.strip())
+        printed = await node.remote.run(f"{MAC.format(node.address)}\n{ADDRESSES}")
+        node.peer = peer_of(node.address, printed.output)
         agent = Agent(node, "traffic")  # measures the links
         await agent.ensure_running()
         await agent.ask()
@@ -149,7 +158,7 @@ class Partitioner(Firewall):
 
     async def _renew(self) -> None:
         if self.blocked:
-            await self._replace(self.blocked, self._faults.mode)
+            self._stopped = await self._replace(self.blocked, self._faults.mode)
 
     async def _replace(self, blocked: frozenset[Link], mode: Mode) -> int:
         """Replaces the rules on all nodes. Returns the number of packets that the old rules blocked."""
@@ -158,17 +167,33 @@ class Partitioner(Firewall):
             for node in self.nodes.values()
             if node.has_network
         )
-        return sum(map(blocked_packets, listings))
+        earlier, self._stopped = self._stopped, 0
+        return earlier + sum(map(blocked_packets, listings))
 
     def _script(self, node: str, blocked: frozenset[Link], mode: Mode) -> str:
         """Returns a bash script that prints the counters of the node's old rules, and then replaces the rules."""
         lists = [f"{command} -w -nvxL {CHAIN}" for command in self._tables[node] if command and self.blocked]
-        rules = blocking_rules([self.nodes[source].peer for source in blocked_sources(blocked, node)], mode)
+        sources = [self.nodes[source].peer for source in blocked_sources(blocked, node)]
+        rules = blocking_rules([each.seen_from(self.nodes[node].peer) for each in sources], mode)
         return "\n".join([*lists, self._replace_rules(node, rules)])
 
     async def _carrying(self, expected_lost: Collection[Link]) -> dict[Link, bool]:
         probed = await probe_links(self.nodes, expected_lost)
         return {link: not seen.dead for link, seen in probed.links.items()}
+
+
+def peer_of(address: str, printed: str) -> Peer:
+    """Reads the output of MAC and ADDRESSES. Ignores everything but addresses, because they become parts of commands."""
+    macs = re.findall(r"(?m)^(?:[0-9a-f]{2}:){5}[0-9a-f]{2}$", printed)
+    own, callers = (re.findall(rf"(?m)^{word} ([0-9a-f.:]+)$", printed) for word in ("address", "caller"))
+    others = tuple(each for each in dict.fromkeys(own) if each != address)
+    return Peer(address, next(iter(macs), ""), others, tuple(callers))
+
+
+def sources_of(peer: Peer) -> tuple[list[str], list[str]]:
+    """Returns the conditions of the IPv4 and IPv6 rules that match all packets from a node."""
+    by_hardware = [f"-m mac --mac-source {peer.mac}"] if peer.mac else []
+    return [f"-s {each}/32" for each in peer.ipv4], [*by_hardware, *(f"-s {each}/128" for each in peer.ipv6)]
 
 
 def blocked_sources(blocked: Iterable[Link], node: str) -> list[str]:
@@ -184,25 +209,30 @@ def blocking_rules(sources: Iterable[Peer], mode: Mode) -> tuple[list[str], list
     """
 
     def verdicts(icmp: str) -> list[str]:
+        # The kernel itself sends ICMPv6 to find its neighbours. A rule of their own keeps these packets out of the count.
+        of_kernel = [f"-p {icmp} -j DROP"] if icmp == "icmpv6" else []
         if mode == "drop":
-            return ["-j DROP"]
+            return [*of_kernel, "-j DROP"]
         # Accept the packets with which the other node refuses connections. Without them, connections would time out
         # instead of being refused if both directions are cut.
         refusals = [f"-p {icmp} --{icmp}-type destination-unreachable", "-p tcp --tcp-flags RST RST"]
         return [
             *(f"{refusal} -j RETURN" for refusal in refusals),
+            *of_kernel,
             "-p tcp -j REJECT --reject-with tcp-reset",
             "-j REJECT",
         ]
 
-    peers = list(sources)
-    ipv4 = [f"-s {peer.address}/32 {each}" for peer in peers for each in [PROBES, *verdicts("icmp")]]
-    ipv6 = [f"-m mac --mac-source {peer.mac} {each}" for peer in peers for each in verdicts("icmpv6")]
+    matches = [sources_of(peer) for peer in sources]
+    ipv4 = [
+        f"{match} {each}" for four, _ in matches for match in four for each in [PROBES, *verdicts("icmp")]
+    ]
+    ipv6 = [f"{match} {each}" for _, six in matches for match in six for each in verdicts("icmpv6")]
     return ipv4, ipv6
 
 
 def blocked_packets(listing: str) -> int:
-    """Adds up the packets in the output of `iptables -nvxL`, except for the harness's own packets.
+    """Adds up the packets in the output of `iptables -nvxL`, except for the harness's own packets and ICMPv6.
 
     >>> blocked_packets('''Chain SUNDER (1 references)
     ...     pkts      bytes target     prot opt in     out     source               destination
@@ -210,5 +240,7 @@ def blocked_packets(listing: str) -> int:
     ...        7      588 DROP       0    --  *      *       10.1.0.3             0.0.0.0/0''')
     7
     """
-    caught = re.findall(r"(?m)^\s*(\d+)\s+\d+\s+(?:DROP|REJECT)\b(.*)$", listing)
+    caught = re.findall(
+        r"(?m)^\s*(\d+)\s+\d+\s+(?:DROP|REJECT)\b(?!\s+(?:58|icmpv6|ipv6-icmp)\b)(.*)$", listing
+    )
     return sum(int(count) for count, rest in caught if f"dpt:{TRAIN_PORT}" not in rest)

@@ -17,7 +17,7 @@ from sunder.harness.worlds.link_quality import Quality, Train, train_ms
 from sunder.harness.worlds.links import Impairments
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents import traffic as program
-from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, tables
+from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import send_trains
 from sunder.harness.worlds.processes import concurrently
@@ -51,8 +51,9 @@ def queueing_rules(sources: Mapping[int, Peer]) -> tuple[list[str], list[str]]:
     """
     queue = "-j NFQUEUE --queue-num {} --queue-bypass"
     # Skip the loopback interface, through which duplicated packets arrive. They must not be delayed again.
-    ipv4 = [f"! -i lo -s {peer.address}/32 {queue.format(number)}" for number, peer in sources.items()]
-    ipv6 = [f"-m mac --mac-source {peer.mac} {queue.format(number)}" for number, peer in sources.items()]
+    matches = {queue.format(number): sources_of(peer) for number, peer in sources.items()}
+    ipv4 = [f"! -i lo {match} {target}" for target, (four, _) in matches.items() for match in four]
+    ipv6 = [f"{match} {target}" for target, (_, six) in matches.items() for match in six]
     return ipv4, ipv6
 
 
@@ -102,7 +103,7 @@ class Traffic(Firewall):
             agent = Agent(node, "traffic")
             await agent.ensure_running()
             names = sorted({a for a, b in fault.links if b == node.name}) if fault is not None else []
-            sources = {queues[a]: self.nodes[a].peer for a in names}
+            sources = {queues[a]: self.nodes[a].peer.seen_from(node.peer) for a in names}
             # Create the queues before the rules. If a rule's queue does not exist, the packets are not affected.
             answer = await agent.ask(queues=dict.fromkeys(sources, figures))
             await node.remote.check_output(self._replace_rules(node.name, queueing_rules(sources)))
@@ -125,7 +126,9 @@ class Traffic(Firewall):
 
         async def reset(name: str) -> tuple[set[str], set[str]]:
             """Breaks a node's connections with its peers. Returns its connections before and after this."""
-            where = f"'( {' or '.join(f'dst {self.nodes[each].address}' for each in sorted(peers[name]))} )'"
+            others = [self.nodes[each].peer.seen_from(self.nodes[name].peer) for each in sorted(peers[name])]
+            addresses = [each for peer in others for each in (*peer.ipv4, *map("[{}]".format, peer.ipv6))]
+            where = f"'( {' or '.join(f'dst {each}' for each in addresses)} )'"
             listing = f"ss -Htn state established {where}"
             printed = await self.nodes[name].remote.check_output(
                 f"{listing}; echo ==; ss -K -Htn {where} >/dev/null; {listing}"

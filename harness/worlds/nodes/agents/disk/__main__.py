@@ -156,7 +156,8 @@ def change_files(tree: Tree, copy: Path, request: dict[str, Any], *, has_fuse: b
             return {}
         case "mend":
             if size_file.exists():
-                resize(int(size_file.read_text()))
+                if not resize(int(size_file.read_text())):
+                    return {"full": True}
                 size_file.unlink()
             return {}
         case unknown:

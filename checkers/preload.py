@@ -1,0 +1,66 @@
+"""Checks that the data of `--preload` is still there at the end of a run.
+
+The harness reads the values back through each node that serves clients (harness/run/preload.py), and records for each
+node how many were intact, and which were not.
+"""
+
+import msgspec
+
+from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, met, unmet
+from sunder.history.history import History, Operation
+
+
+class ReadBack(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one node returned. It is the value of the observation `preload`."""
+
+    asked: int
+    """The number of keys to read. If there are many keys, this is a sample."""
+    intact: int = 0
+    lost: tuple[str, ...] = ()
+    changed: tuple[str, ...] = ()
+    error: str = ""
+    """Why the other keys could not be read."""
+
+    @property
+    def unread(self) -> int:
+        return self.asked - self.intact - len(self.lost) - len(self.changed)
+
+
+class Preload:
+    name = "preload"
+    rank = ("lost", "changed")
+
+    def check(self, history: History) -> Verdict:
+        try:
+            reads = [(op, msgspec.convert(op.value, ReadBack)) for op in history.observed(self.name)]
+        except msgspec.ValidationError as problem:
+            return conclude(
+                history, self, undecided=f"the reads of the preloaded data are malformed: {problem}"
+            )
+        found = [
+            _damage(kind, op, keys, read.asked)
+            for op, read in reads
+            for kind, keys in (("lost", read.lost), ("changed", read.changed))
+            if keys
+        ]
+        complete = [str(op.node) for op, read in reads if read.asked and not read.unread]
+        # A node that answers no read at all is down or a standby. One that answers only some may hide damage.
+        partial = [(op, read) for op, read in reads if read.unread and (read.intact or not complete)]
+        if partial:
+            op, read = partial[0]
+            why = f"{read.unread} of {read.asked} preloaded values could not be read through {op.node}: {read.error}"
+            proof = unmet(self.name, why)
+        elif complete:
+            proof = met(self.name, f"{reads[0][1].asked} values were read back through {', '.join(complete)}")
+        else:
+            proof = unmet(self.name, "the preloaded data was never read back")
+        return conclude(history, self, found, proofs=[proof])
+
+
+def _damage(kind: str, read: Operation, keys: tuple[str, ...], asked: int) -> Anomaly:
+    what = "returned nothing" if kind == "lost" else "returned other data"
+    sentence = (
+        f"Preloaded data is {kind}: at the end of the run, {read.node} {what} for {len(keys)} of {asked} values "
+        f"({ids(keys)})"
+    )
+    return anomaly(kind, keys[0], sentence, [(read, f"{read.node} {what} for {ids(keys)}")])

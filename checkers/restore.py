@@ -1,0 +1,250 @@
+"""Proves that backups were restored, and splits a history at its restores.
+
+A restore undoes everything that happened after the backup. So checkers judge several histories. For each restore, there
+is a history that ends where the restore began. One more history contains the entire run. In this history, the
+operations between a backup and the end of its restore may or may not have taken effect. All other successful operations
+must have taken effect.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from sunder.checkers.faults import BACKUP, evidence, family_of, heals_of, seen_after, unhealed
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    how_often,
+    met,
+    unmet,
+)
+from sunder.history.history import NEVER, History, Operation, matched
+from sunder.history.op import NEMESIS, PROBE, Op
+
+MISTAKES = (
+    "ImportError",
+    "ModuleNotFoundError",
+    "NameError",
+    "AttributeError",
+    "NotImplementedError",
+    "TypeError",
+)
+"""Exceptions that show a mistake in the code of `restore`, and not in the database."""
+
+
+class Marked(msgspec.Struct, frozen=True):
+    """The marker of a restored backup at the end of the run. It is the value of the observation `restored`."""
+
+    key: str
+    """The key that was written before the backup. Empty if none could be written."""
+    was_changed: bool
+    """Whether a node showed another value between the backup and the restore."""
+    states: dict[str, str]
+    """What each node returned: the value in the backup (`saved`), a later one (`changed`), or nothing (`empty`)."""
+
+    def nodes(self, state: str) -> str:
+        return ", ".join(node for node, each in self.states.items() if each == state)
+
+
+class Restored(NamedTuple):
+    """The events at which a backup and its restore began and ended. `end` is NEVER if the restore never succeeded."""
+
+    backup_begin: int
+    backup_end: int
+    begin: int
+    end: int
+    end_ns: int
+
+
+class Restore:
+    """A restore is proved if it has undone a write that came after the backup. It must not fail again and again."""
+
+    name = "restore"
+    rank = ("lost", "restore-failed")
+
+    def check(self, history: History) -> Verdict:
+        try:
+            markers = [(op, msgspec.convert(op.value, Marked)) for op in history.observed("restored")]
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"the markers of the restores are malformed: {problem}") from None
+        done = restores(history)
+        failed = _failed_attempts(history, done)
+        # A restore that failed may have left any data.
+        found = [*_failure(history, failed)] if failed else [*_losses(markers)]
+        proof = _proof(history, done, failed, [marked for _, marked in markers])
+        return conclude(history, self, found, judged=BACKUP in history.header.families, proofs=[proof])
+
+
+def _failed_attempts(history: History, done: list[Restored]) -> list[Operation]:
+    """Returns the attempts to restore the last backup, if none of them has succeeded."""
+    never = [each for each in done if each.end == NEVER]
+    return [op for op in heals_of(history, BACKUP) if never and op.index >= never[0].begin]
+
+
+def _error(attempt: Operation) -> str:
+    return str(seen_after(attempt).get("problem") or "it never ended").removeprefix("`heal` failed ")
+
+
+def _failure(history: History, attempts: list[Operation]) -> Iterator[Anomaly]:
+    """Yields an anomaly if a restore failed repeatedly, even after all other faults had ended."""
+    calm = [op for op in attempts if op.index > history.phases.get("heal", NEVER) and op.type == "ok"]
+    if len(calm) > 1 and not unhealed(history) and not any(each in _error(calm[-1]) for each in MISTAKES):
+        sentence = (
+            f"Backup cannot be restored: `restore` failed {how_often(len(attempts))}, even after all other faults had "
+            f"ended, at last {_error(calm[-1])}"
+        )
+        steps = [(calm[0], "the restore failed, although no fault was active"), (calm[-1], "it failed again")]
+        yield anomaly("restore-failed", None, sentence, steps)
+
+
+def _losses(markers: list[tuple[Operation, Marked]]) -> Iterator[Anomaly]:
+    for op, marked in markers:
+        if {*marked.states.values()} == {"empty"}:
+            sentence = (
+                f"Lost in a restore: {marked.key} was written and read before the backup began, but after the restore "
+                f"{marked.nodes('empty')} returned nothing for it"
+            )
+            yield anomaly("lost", marked.key, sentence, [(op, f"no node has {marked.key} any more")])
+
+
+def _proof(history: History, done: list[Restored], failed: list[Operation], markers: list[Marked]) -> Proof:
+    name = Restore.name
+    backups = [op for op in history.nemesis if family_of(op) == BACKUP and not op.invoke.meta.get("heal")]
+    missed = [op for op in backups if evidence(op).get("verified") is not True]
+    if failed:
+        return unmet(name, f"the restore did not succeed: {_error(failed[-1])}")
+    if missed and (missed == backups or history.header.config.get("faults")):
+        why = seen_after(missed[0]).get("problem") or (missed[0].complete and missed[0].complete.error)
+        return unmet(
+            name, f"no backup was taken at {missed[0].invoke.time / 1e9:.0f} s: {why or 'it never ended'}"
+        )
+    if not done:
+        what = "the backup was never restored" if backups else "no backup was taken"
+        return unmet(name, f"{what}: make the run longer, or the interval between faults shorter")
+    for marked in markers:
+        if marked.was_changed and (stale := marked.nodes("changed")):
+            return unmet(
+                name,
+                f"the restore had no effect: {stale} still returned what was written to {marked.key} after the backup. "
+                "`restore` must replace the data with that of the backup, on all nodes",
+            )
+        if marked.nodes("empty"):
+            return unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
+    if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in markers):
+        return met(name, f"{proved} of {len(done)} restores undid a write that came after the backup")
+    if undone := _undone_record(history, done):
+        return met(name, f"no marker could be written, but the restore took back the record {undone}")
+    return unmet(
+        name,
+        "nothing shows that the restore had an effect, because no marker could be written before and after the backup. "
+        "The client needs `read(key)` and `write(key, value)`, or other operations that work on any key",
+    )
+
+
+def _undone_record(history: History, done: list[Restored]) -> str:
+    """Returns a record or a message that was stored between a backup and its restore, and that no client got later.
+
+    Returns "" if there is none, or if no final read shows that it is gone.
+    """
+    reads = [op for op in history.select("poll", "dequeue", "drain") if op.type == "ok"]
+    for restore in done if any(op.meta.get("final") for op in reads) else ():
+        # A message that was taken from its queue is gone even without a restore.
+        shown = {
+            repr(part)
+            for op in reads
+            if op.f != "poll" or op.index > restore.end
+            for part in _parts([each[-1:] for each in op.value or ()] if op.f == "poll" else op.value)
+        }
+        for op in history.select("send", "enqueue"):
+            is_between = op.type == "ok" and restore.backup_end < op.index and op.end < restore.begin
+            if is_between and repr(op.invoke.value) not in shown:
+                return str(op.invoke.value)
+    return ""
+
+
+def restores(history: History) -> list[Restored]:
+    """Returns the restores of a run, in order. Repeated attempts to restore a backup count as one restore."""
+    found: list[Restored] = []
+    backup: tuple[int, int] | None = None
+    restoring: int | None = None
+    for op in history.nemesis if BACKUP in history.header.families else ():
+        if family_of(op) != BACKUP or op.type == "fail":
+            continue
+        # Unless a restore certainly succeeded, it may have changed any data.
+        succeeded = op.type == "ok" and evidence(op).get("verified")
+        if not op.invoke.meta.get("heal"):
+            if succeeded:
+                # An earlier restore that failed or took too long may have undone writes that came before this backup.
+                # So keep the start of the earlier backup.
+                backup = (op.index if backup is None or restoring is None else backup[0], op.end)
+        elif backup is not None:
+            restoring = op.index if restoring is None else restoring
+            if succeeded:
+                found.append(Restored(*backup, restoring, op.end, op.end_ns))
+                backup = restoring = None
+    if backup is not None and restoring is not None:
+        found.append(Restored(*backup, restoring, NEVER, NEVER))
+    return found
+
+
+def timelines(history: History) -> list[History]:
+    """Returns the histories that checkers should judge. If no backup was restored, this is only the given history."""
+    done = restores(history)
+    if not done:
+        return [history]
+    found: list[History] = []
+    events = [*history.events]
+    for each in done:
+        found.append(History(history.header, events[: each.begin]))
+        if each.end == NEVER:  # the last restore failed, and nothing is known about the data
+            return found
+        events = _undone(events, (each.backup_begin, each.backup_end), (each.begin, each.end))
+    return [*found, History(history.header, events)]
+
+
+def _undone(events: list[Op], backup: tuple[int, int], restore: tuple[int, int]) -> list[Op]:
+    """Marks the clients' operations between a backup and the end of its restore as uncertain.
+
+    `backup` and `restore` are the events at which each began and ended. If all values are unique, and no answer after
+    the restore shows a value that was written after the backup, the restore has certainly undone the operations in
+    between. So they count as failed, and a delete among them cannot explain missing data.
+    """
+    between = [
+        (event, asked)
+        for event, asked in matched(events)
+        if event.type == "ok" and asked is not None and event.process not in (NEMESIS, PROBE)
+        if event.index > backup[0] and asked.index < restore[1]
+    ]
+    written = Counter((asked.f, each) for _, asked in between for each in _parts(asked.value))
+    shown = {part for each in events[restore[1] :] if each.type == "ok" for part in _parts(each.value)}
+    exact = written.total() == len(written) and shown.isdisjoint(value for _, value in written)
+    changed = events.copy()
+    for event, asked in between:
+        inside = asked.index > backup[1] and event.index < restore[0]
+        # A client that has released a lock no longer holds it, even if the database has forgotten the release.
+        outcome = "fail" if exact and inside and asked.f != "release" else "info"
+        changed[event.index] = msgspec.structs.replace(event, type=outcome, value=asked.value)
+    return changed
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    """Yields all numbers and texts in a value.
+
+    >>> [*_parts([["append", 1, 2], {"a": None}])]
+    ['append', 1, 2, 'a']
+    """
+    if isinstance(value, dict):
+        value = [*cast("dict[Any, Any]", value).items()]
+    if isinstance(value, list | tuple):
+        for each in cast("list[Any]", value):
+            yield from _parts(each)
+    elif value is not None:
+        yield value
