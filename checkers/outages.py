@@ -1,8 +1,8 @@
 """Measures what each fault cost the users of the database: how long no client was served, and how slow the answers were.
 
-The database counts as down while most clients, or the clients of most nodes, wait or are refused, and no operation succeeds. So one
-slow node is an outage only if the clients depend on it, and a time without requests is none. If only one kind of operation fails, such as `put` while a
-database has no leader, this is an outage too.
+The database counts as down while no operation succeeds, and most clients, or the clients of most nodes, wait or are
+refused. So one slow node is an outage only if the clients depend on it, and a time without requests is none. If only one
+kind of operation fails, such as `put` while a database has no leader, this is an outage too.
 """
 
 from __future__ import annotations

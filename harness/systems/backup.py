@@ -84,7 +84,8 @@ async def _marked(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
                         empty = await marker.read(node)
                         await marker.write(node)
                         for _ in range(5):  # reads may be stale
-                            if (saved := await marker.read(node)) != empty:
+                            # Read twice, because a read of a user's model may take the value away.
+                            if empty != (saved := await marker.read(node)) == await marker.read(node):
                                 return marker, empty, saved
                             await asyncio.sleep(POLL_S)
     return None, None, None

@@ -36,7 +36,8 @@ cat /sys/class/net/${{link:-eth0}}/address"""
 
 ADDRESSES = """\
 ip -o addr show 2>/dev/null | awk '$2 != "lo" { sub("/.*", "", $4); print "address", $4 }'
-[ ! -d /run/sshd ] || ss -Htnp state established | awk '/"sshd/ { sub(":[0-9]+$", "", $4); gsub(/[][]|::ffff:|%.*/, "", $4); print "caller", $4 }'"""
+[ ! -d /run/sshd ] || ss -Htnp state established |
+  awk '/"sshd/ { sub(":[0-9]+$", "", $4); gsub(/[][]|::ffff:|%.*/, "", $4); print "caller", $4 }'"""
 """Prints the addresses of a node, and those of its SSH clients."""
 
 PROBES = f"-p udp --dport {TRAIN_PORT} -j DROP"
