@@ -5,7 +5,6 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from copy import copy
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,23 +14,27 @@ from msgspec import UNSET
 from sunder.checkers import models
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
 from sunder.checkers.linearizability import Linearizability
+from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registry import Around
 from sunder.checkers.transactions import levels
-from sunder.checkers.verdict import Valid, Verdict, guaranteed
+from sunder.checkers.verdict import Valid, guaranteed
 from sunder.harness.config.problems import UsageProblem, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.allowance import Allowance
 from sunder.harness.judging.sources import head_of, history_file
-from sunder.harness.judging.verdicts import checkers_of
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
 from sunder.history.formats.meaning import Reading
 from sunder.history.formats.models import MODELS
 from sunder.history.history import History, Malformed
+from sunder.history.limits import printable, short
 from sunder.history.stored import Stored
 
 SUNDER = "sunder"
 """The name of sunder's own format."""
+
+NIL_READS = {"empty": "nothing", "failed": "anything"}
+"""Maps the choices of `--nil-reads` to what the register may have held."""
 
 
 class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +43,8 @@ class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
     format: str = ""
     model: str = ""
     initial: Any = UNSET
+    nil_reads: str = ""
+    """What a read of nil from a register means: a value of NIL_READS."""
     isolation: str = ""
     """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
     the level that the system promised. If it promised none, this is the strictest level for transactions and registers, and
@@ -54,6 +59,7 @@ def parse_options(
     model: str | None = None,
     initial: str | None = None,
     isolation: str | None = None,
+    nil_reads: str | None = None,
 ) -> FormatOptions:
     """Reads the options of the command line. Raises UsageProblem for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
@@ -63,7 +69,10 @@ def parse_options(
     known = dict.fromkeys([*levels.LEVELS, *CONSISTENCY_LEVELS])
     if isolation is not None and isolation not in known:
         raise unknown("isolation level", isolation, known)
+    if nil_reads is not None and nil_reads not in NIL_READS:
+        raise UsageProblem(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
     return FormatOptions(
+        nil_reads=NIL_READS.get(nil_reads or "", ""),
         isolation=isolation or "",
         format=format or "",
         model=model or "",
@@ -102,7 +111,12 @@ def read_histories(
         return [recorded_by_sunder(history, options)]
     try:
         found = catalog.load_histories(
-            file, format=options.format, model=options.model, initial=options.initial, partial=partial
+            file,
+            format=options.format,
+            model=options.model,
+            initial=options.initial,
+            nil_reads=options.nil_reads,
+            partial=partial,
         )
     except Malformed as problem:
         raise UsageProblem(f"{file}: {problem}") from None
@@ -144,7 +158,9 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
         raise UsageProblem(
             "sunder wrote this history and knows its initial values: leave out the option `initial`"
         )
-    names = checkers_of(history)
+    if options.nil_reads:
+        raise UsageProblem("sunder wrote this history and knows which reads failed: leave out --nil-reads")
+    names: list[str] = []
     if options.model:
         if options.model not in models.MODELS:
             raise UsageProblem(
@@ -168,7 +184,11 @@ def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
     try:
         events = [msgspec.to_builtins(row, enc_hook=_plain) for row in cast("Iterable[Any]", operations)]
         found = catalog.parse_histories(
-            msgspec.json.encode(events), format="jepsen-json", model=options.model, initial=options.initial
+            msgspec.json.encode(events),
+            format="jepsen-json",
+            model=options.model,
+            initial=options.initial,
+            nil_reads=options.nil_reads,
         )
     except (Malformed, TypeError) as problem:
         raise UsageProblem(f"the operations cannot be judged: {problem}") from None
@@ -229,22 +249,17 @@ def _at_consistency(found: Reading, level: str) -> Reading:
 
 
 def _with_guarantees(history: History, guarantees: dict[str, Any]) -> History:
-    found = copy(history)
-    found.header = msgspec.structs.replace(history.header, guarantees=guarantees)
-    return found
+    return verdicts.with_header(history, msgspec.structs.replace(history.header, guarantees=guarantees))
 
 
 Show = Callable[[str], None]
 """A function that shows the progress to the user."""
 
 
-class Checked(msgspec.Struct, frozen=True, kw_only=True):
-    """A judged history, with the verdict of each checker."""
+class Checked(Decision, frozen=True, kw_only=True):
+    """A history with its verdict."""
 
     read: Reading
-    verdict: Valid
-    sentence: str
-    checks: tuple[Verdict, ...]
 
 
 def check_file(
@@ -252,6 +267,7 @@ def check_file(
     checkers: Sequence[str] = (),
     options: FormatOptions = GUESS,
     *,
+    waived: Sequence[str] = (),
     partial: bool = False,
     allowed: Allowance | None = None,
     progress: Callable[[Path], AbstractContextManager[Show]] = lambda file: nullcontext(lambda text: None),
@@ -262,6 +278,7 @@ def check_file(
     MemoryError if reading exceeds the limits in `allowed`.
     """
     verdicts.must_exist(checkers)
+    verdicts.must_be_obligations(waived)
     allowed = allowed or Allowance()
     file = history_file(path)
     with progress(file) as show, allowed.step("read"):
@@ -279,22 +296,33 @@ def check_file(
                 return allowed.step(name)
 
             try:
-                result = check_history(each, checkers, around)
+                result = check_history(each, checkers, around, waived)
             except Malformed as problem:
                 raise UsageProblem(f"{file}: {problem}") from None
         yield result
 
 
-def check_history(found: Reading, checkers: Sequence[str] = (), around: Around = nullcontext) -> Checked:
+def check_history(
+    found: Reading, checkers: Sequence[str] = (), around: Around = nullcontext, waived: Sequence[str] = ()
+) -> Checked:
     """Judges a history, by default with the checkers that suit it.
 
     If the history can be read in two ways, the verdict is invalid only if both readings are invalid. If both are, the
-    result describes the reading with fewer anomalies.
+    result describes the cautious reading, or else the one with fewer anomalies.
     """
-    result = _check(found, checkers, around)
+    result = _check(found, checkers, around, waived)
     if result.verdict is Valid.INVALID and found.other is not None:
-        other = _check(found.other, checkers, around)
-        if other.verdict is not Valid.INVALID or _anomalies(other) < _anomalies(result):
+        other = check_history(
+            msgspec.structs.replace(found.other, dropped=found.dropped),
+            checkers,
+            around=around,
+            waived=waived,
+        )
+        if (
+            other.verdict is not Valid.INVALID
+            or other.read.cautious
+            or _anomalies(other) < _anomalies(result)
+        ):
             return other
     return result
 
@@ -303,10 +331,30 @@ def _anomalies(result: Checked) -> int:
     return sum(len(each.anomalies) + each.more for each in result.checks)
 
 
-def _check(found: Reading, checkers: Sequence[str], around: Around) -> Checked:
-    valid, sentence, checks = verdicts.judge(found.history, checkers or found.judged_by, around=around)
-    if valid is Valid.VALID and found.doubt:
-        valid = Valid.UNKNOWN
-        checks = [msgspec.structs.replace(each, valid=valid, reason=found.doubt) for each in checks]
-        sentence = verdicts.sentence(valid, checks)
-    return Checked(read=found, verdict=valid, sentence=sentence, checks=tuple(checks))
+def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Checked:
+    history = found.history
+    if (
+        found.format != SUNDER or found.judged_by
+    ):  # the reading says what to judge, and nothing is only measured
+        header = msgspec.structs.replace(
+            history.header, obligations=found.judged_by, checkers=found.judged_by
+        )
+        history = verdicts.with_header(history, header)
+    if found.format != SUNDER and not (checkers or found.judged_by):
+        decision = decide((), [])
+    else:
+        decision = verdicts.judge(history, checkers, waived=waived, around=around)
+    if found.doubt and (
+        decision.verdict is Valid.VALID or (decision.verdict is Valid.UNKNOWN and found.cautious)
+    ):
+        doubted = [
+            msgspec.structs.replace(v, valid=Valid.UNKNOWN, reason=found.doubt) for v in decision.checks
+        ]
+        decision = decide((), doubted)
+    if found.dropped and decision.checks:
+        first, *rest = decision.checks
+        said = short(printable("; ".join(filter(None, [first.not_judged, *sorted(found.dropped)]))))
+        decision = msgspec.structs.replace(
+            decision, checks=(msgspec.structs.replace(first, not_judged=said), *rest)
+        )
+    return Checked(**msgspec.structs.asdict(decision), read=found)
