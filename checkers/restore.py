@@ -140,6 +140,8 @@ def _proof(history: History, done: list[Restored], failed: list[Operation], mark
             return unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
     if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in markers):
         return met(name, f"{proved} of {len(done)} restores undid a write that came after the backup")
+    if not markers:
+        return unmet(name, "the history does not show whether the restore had an effect")
     if undone := _undone_record(history, done):
         return met(name, f"no marker could be written, but the restore took back the record {undone}")
     return unmet(

@@ -120,4 +120,5 @@ class Tiny(sunder.System):
     client = Client
     image = IMAGE
     data = "/data"
+    formation_seconds = 0.2  # the nodes share nothing, so waiting is useless
     survives = ("wipe", "rollback")

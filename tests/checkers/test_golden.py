@@ -63,7 +63,10 @@ def test_a_golden_history_gets_the_verdict_in_its_name(file: Path) -> None:
 
 def test_every_checker_has_golden_histories_of_every_kind() -> None:
     kinds = {(f.parent.name, f.stem.partition("-")[0]) for f in FILES}
-    wanted = {(name, kind) for name in CHECKERS for kind in VERDICTS} - {("faults", "bad")}
+    wanted = {(name, kind) for name in CHECKERS for kind in VERDICTS} - {
+        ("faults", "bad"),
+        ("formation", "bad"),
+    }
     wanted -= {(name, "bad") for name in NEVER_JUDGED}
     assert kinds == wanted
 

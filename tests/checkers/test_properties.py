@@ -1,5 +1,7 @@
 """The sentences about properties that users define."""
 
+import pytest
+
 from sunder.checkers.registry import run_checker
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -36,3 +38,76 @@ nemesis ok     settle-ring {"verified":true}
     assert not run_checker("properties", parse(told % "false", promised)).anomalies
     [back] = run_checker("properties", parse(told % "true", promised)).anomalies
     assert back.kind == "went-back"
+
+
+def answer(value: str, name: str = "past", more: str = "") -> str:
+    return f"probe invoke property key={name} node=n1\nprobe ok property {value} key={name} {more}\n"
+
+
+def evaluated(calls: str, healthy: str = "true", node: str = "n1") -> str:
+    return (
+        f'probe invoke evaluations node={node}\nprobe ok evaluations {{"past":{calls}}} healthy={healthy}\n'
+    )
+
+
+ANSWERED = evaluated('{"answers":9,"last":"answered"}')
+RAISED = '{"answers":2,"errors":7,"last":"raised","error":"TypeError"}'
+SLIPPED = evaluated('{"answers":9,"errors":1,"last":"answered","slips":[[60000000000,"KeyError"]]}')
+KILL = 'nemesis invoke kill {"nodes":["n2"]} family=kill\nnemesis ok kill {"verified":true}\n'
+RESTART = (
+    'nemesis invoke restart {"nodes":["n2"]} family=kill heal=true\nnemesis ok restart {"verified":true}\n'
+)
+
+
+@pytest.mark.parametrize(
+    ("told", "is_met", "text"),
+    [
+        (ANSWERED, True, "evaluated 9 times on n1"),
+        (
+            ANSWERED + evaluated(RAISED, node="n2"),
+            False,
+            "`past` still raised TypeError at the end of the run",
+        ),
+        (ANSWERED + evaluated(RAISED, "false", "n2"), True, "evaluated 11 times on n1, n2; 7 more calls"),
+        (ANSWERED + evaluated('{"last":"refused"}', node="n2"), True, "evaluated 9 times on n1"),
+        (
+            evaluated('{"answers":2,"last":"refused","error":"busy"}'),
+            False,
+            "no node answered `past` at the end",
+        ),
+        (KILL + SLIPPED, True, "evaluated 9 times"),
+        (
+            KILL + RESTART + SLIPPED,
+            False,
+            "`past` raised KeyError on n1 at 60 s, although no fault was active",
+        ),
+    ],
+)
+def test_a_property_must_be_evaluated_until_the_end(told: str, text: str, *, is_met: bool) -> None:
+    header = Header(guarantees={"properties": {"always": {"past": "The past never changes"}}})
+    [proof] = run_checker("properties", parse(answer("true") + told, header)).proofs
+    assert (proof.obligation, proof.is_met) == ("property:past", is_met)
+    assert proof.text.startswith(text)
+
+
+BACKUP = 'nemesis invoke custom {} family=backup\nnemesis ok custom {"verified":true}\n'
+RESTORE = 'nemesis invoke end-custom {} family=backup heal=true\nnemesis ok end-custom {"verified":true}\n'
+OLD, UNDONE, OTHER = answer('{"1":"a"}'), answer('{"2":"b"}'), answer('{"2":"c"}')
+
+
+@pytest.mark.parametrize(
+    ("told", "kinds"),
+    [
+        (OLD + BACKUP + UNDONE + RESTORE + OLD + OTHER, []),
+        (OLD + BACKUP + UNDONE + RESTORE + OLD + UNDONE + OTHER, []),  # a node lags behind
+        (OLD + BACKUP + UNDONE + OTHER + RESTORE, ["contradiction"]),
+        (OLD + BACKUP + RESTORE + answer('{"1":"z"}'), ["contradiction"]),
+        (OLD + BACKUP + RESTORE + OLD + UNDONE + OTHER, ["contradiction"]),
+        (answer("5", "term") + BACKUP + answer("7", "term") + RESTORE + answer("1", "term"), []),
+        (BACKUP + RESTORE + "".join(answer(each, "term") for each in "1373"), ["went-back"]),
+    ],
+)
+def test_a_restore_undoes_only_what_came_after_its_backup(told: str, kinds: list[str]) -> None:
+    promised = {"properties": {"always": {"past": "The past stays"}, "grows": {"term": "The term grows"}}}
+    verdict = run_checker("properties", parse(told, Header(guarantees=promised, families=("backup",))))
+    assert [each.kind for each in verdict.anomalies] == kinds

@@ -85,6 +85,8 @@ def test_a_link_that_a_schedule_cuts_twice_counts_once() -> None:
         nemesis ok     partition {"verified":false,"before":1,"after":1} family=partition
         nemesis invoke partition OTHER family=partition
         nemesis ok     partition {"verified":false,"before":1,"after":1} family=partition
+        nemesis invoke heal-partition {} family=partition heal=true
+        nemesis ok     heal-partition {"verified":true}
         0 invoke get key=x
         0 ok     get [] key=x
     """
@@ -107,11 +109,15 @@ def test_an_operation_that_broke_the_harness_is_never_valid() -> None:
     assert judge(history).verdict is Valid.HARNESS_ERROR
 
 
-def test_families_without_effect_for_the_same_reason_share_a_sentence() -> None:
+def test_each_family_without_an_effect_is_open() -> None:
     header = Header(families=("kill", "pause", "clock"))
     [inert] = check_all(parse(LOST, header), ["faults"])
-    assert inert.reason.startswith("not tested: kill, pause, clock (no such fault was injected")
-    assert inert.reason.count("injected") == 1
+    assert inert.reason.startswith("not tested: kill (no such fault was injected")
+    assert [p.obligation for p in inert.proofs if not p.is_met] == [
+        "fault:kill",
+        "fault:pause",
+        "fault:clock",
+    ]
 
 
 def test_a_run_without_faults_needs_no_effects() -> None:
@@ -196,6 +202,8 @@ def test_every_fault_of_a_written_schedule_needs_an_effect(config: dict[str, Any
         nemesis ok     kill {"verified":true} family=kill
         nemesis invoke kill {"nodes":["n1"]} family=kill
         nemesis ok     kill {"verified":false,"before":{"n1":"gone"},"after":{"n1":"gone"}} family=kill
+        nemesis invoke restart {"nodes":["n1"]} family=kill heal=true
+        nemesis ok     restart {"verified":true}
         0 invoke get key=x
         0 ok     get [] key=x
         """,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,6 +18,7 @@ from waiting import wait_for
 import sunder
 from sunder.harness.machine import exits
 from sunder.harness.report.charts.fault_spans import read_faults
+from sunder.harness.run import nemesis
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.reap import remove
 
@@ -70,6 +70,8 @@ import sunder
 class Small(sunder.System):
     packages = ("python3",)
     port = 8000
+    formation_seconds = 0.2  # the nodes share nothing, so waiting is useless
+    restores = sunder.option("whether `restore` does anything", True)
     old_backups = sunder.option("each backup contains only the first data", False)
 
     def command(self, node, nodes):
@@ -85,7 +87,8 @@ class Small(sunder.System):
         return self.first if self.old_backups else cluster.connect().ask("COPY", "/")
 
     def restore(self, cluster, backup):
-        cluster.connect().ask("POST", "/", backup)
+        if self.restores:
+            cluster.connect().ask("POST", "/", backup)
 
 
 class ReadOnly(sunder.Fault):
@@ -117,6 +120,11 @@ class Broken(sunder.Fault):
 class Endless(sunder.Fault):
     inject = "echo done"
     heal = "no-such-command"
+
+
+class Typo(ReadOnly):
+    heal = "rm -f /tmp/readonly"
+    effect_seconds = 0.5
 
 
 class Refused(Exception):
@@ -233,11 +241,18 @@ def test_the_verdict_says_why_a_custom_fault_failed(client: Path) -> None:
 
 
 @pytest.mark.docker
-def test_a_run_says_which_heal_failed(client: Path) -> None:
-    schedule = [{"at": "500ms", "fault": "endless", "nodes": "n1"}]
-    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="1s", seed=1)
-    assert result.verdict == "harness-error"
-    assert "the fault endless could not be ended: `heal` failed on n1: RuntimeError" in str(result)
+@pytest.mark.parametrize(
+    ("fault", "why"), [("endless", "`heal` failed on n1: RuntimeError"), ("typo", "`observe` returns ")]
+)
+def test_a_run_says_which_heal_failed(
+    client: Path, fault: str, why: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nemesis, "HEAL_NS_MAX", 0)
+    schedule = [{"at": "500ms", "fault": fault, "nodes": "n1"}]
+    result = sunder.run(client=str(client), nodes=1, faults=schedule, time="1s", recovery_time="1s", seed=1)
+    assert result.verdict == "unknown"
+    assert f"the fault {fault} is still active on n1: {why}" in str(result)
+    assert sum(op.f == "end-custom" for op in result.history.nemesis) > 1, "the heal is repeated"
 
 
 @pytest.mark.docker
@@ -257,10 +272,14 @@ def test_shrinking_keeps_the_custom_fault_that_causes_a_failure(
 
 
 @pytest.mark.docker
-@pytest.mark.parametrize(("old", "verdict"), [(False, "valid"), (True, "invalid")])
-def test_a_restore_must_bring_back_the_data_of_the_backup(client: Path, verdict: str, *, old: bool) -> None:
+@pytest.mark.parametrize(
+    ("options", "verdict"),
+    [({}, "valid"), ({"old_backups": True}, "invalid"), ({"restores": False}, "unknown")],
+)
+def test_a_restore_must_bring_back_the_data_of_the_backup(
+    client: Path, options: dict[str, bool], verdict: str
+) -> None:
     schedule = [{"at": "1500ms", "fault": "backup", "for": "1s"}]
-    options = {"old_backups": old}
     # With many keys, clients cannot overwrite all of them after the restore, even if the machine is busy.
     result = sunder.run(
         client=str(client), nodes=1, options=options, faults=schedule, time="3s", keys=100, seed=1
@@ -297,7 +316,9 @@ def running(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.docker
-def test_the_guard_ends_a_custom_fault_if_sunder_is_killed(client: Path, running: str) -> None:
+def test_a_run_has_its_containers_to_itself_and_its_faults_end_if_sunder_is_killed(
+    client: Path, running: str
+) -> None:
     def is_read_only() -> bool:
         with docker_engine() as engine:
             api: Any = engine.api
@@ -329,7 +350,9 @@ def test_the_guard_ends_a_custom_fault_if_sunder_is_killed(client: Path, running
     )
     try:
         wait_for(is_read_only, 40)
-        time.sleep(0.5)
+        second = sunder.run(client=str(client), containers=running, nemesis="none", time="1s")
+        assert f"Another run tests {running}: wait until it ends" in str(second)
+        assert is_read_only(), "the second run leaves the fault alone"
     finally:
         harness.send_signal(signal.SIGKILL)
         harness.wait()

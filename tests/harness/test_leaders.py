@@ -326,6 +326,9 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
 
         def read(self, key: str) -> None:
             asked.append(self.node)
+            if key != "ready":
+                asked.pop()
+                raise NameError(key)  # so that no marker is written
             if len(asked) < 5:
                 raise ConnectionError("there is no leader yet")
 

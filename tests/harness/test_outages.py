@@ -162,3 +162,18 @@ def test_the_database_is_not_to_blame_if_clients_cannot_reach_it(
     )
     numbered = [msgspec.structs.replace(op, index=i) for i, op in enumerate(events)]
     assert Outages().check(History(header, numbered)).valid is verdict
+
+
+def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes() -> None:
+    """A read succeeds whenever a client has given up on its write, so no single time without service is long."""
+    stalled = [
+        request
+        for at in (1_000, 2_000, 3_000, 4_000)
+        for request in (
+            *[Request(at, at + 990, "n1", "info")] * 5,
+            Request(at + 991, at + 995, "n1", "ok", "get"),
+        )
+    ]
+    calm = [request._replace(node="n1") for request in (*served(0, 1_000), *served(5_000, 5_500))]
+    [cost] = Outages().check(history(*calm, *stalled)).evidence["faults"]
+    assert (cost["down_seconds"], cost["only"]) == (4.005, "put")

@@ -9,11 +9,15 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.checkers.preload import Preload
 from sunder.harness.config.settings import Settings
-from sunder.harness.run.preload import preload
+from sunder.harness.run.preload import preload, read_preloaded
 from sunder.harness.run.test import Progress
 from sunder.harness.systems.driver import DriverConnection
 from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.history.journal import MemoryJournal, read_journal
+from sunder.history.op import Header
+from sunder.history.recorder import Recorder
 
 
 class Store(sunder.Client):
@@ -21,9 +25,12 @@ class Store(sunder.Client):
 
     values: ClassVar[dict[str, str]] = {}
     asked: ClassVar[set[str]] = set()
+    on_n2: ClassVar[dict[str, str | None]] = {}
+    """What n2 returns in place of the stored values."""
 
     # All methods are `async`, because simulated time cannot wait for a thread.
-    async def open(self, node: sunder.Node) -> None: ...
+    async def open(self, node: sunder.Node) -> None:
+        self.node = node.name
 
     async def write(self, key: str, value: str) -> None:
         is_new = key not in self.asked
@@ -32,9 +39,12 @@ class Store(sunder.Client):
             raise ConnectionError("no space left")
         self.values[key] = value
 
+    async def read(self, key: str) -> str | None:
+        return self.on_n2.get(key, self.values[key]) if self.node == "n2" else self.values[key]
 
-def filled(size_mb: int) -> list[str]:
-    """Fills an empty database. Returns the progress messages."""
+
+def filled(size_mb: int, recorder: Recorder | None = None) -> list[str]:
+    """Fills an empty database. With a recorder, also reads the data back. Returns the progress messages."""
     Store.values.clear()
     Store.asked.clear()
     world = VirtualWorld()
@@ -48,11 +58,19 @@ def filled(size_mb: int) -> list[str]:
     system = SimpleNamespace(
         connection=lambda _transport, node: DriverConnection(Store, lambda _: sunder.Node(node, "here", 1))
     )
+    system.only, system.nodes_with_all_data, system.last_read_seconds = lambda _: system, list, 30
     settings = Settings(preload_mb=size_mb, concurrency=4)
     session: Any = SimpleNamespace(
         test=SimpleNamespace(settings=settings, seed=1), world=world, system=system, progress=progress
     )
-    world.run(preload(session))
+    session.recorder = recorder
+
+    async def run() -> None:
+        await preload(session)
+        if recorder is not None:
+            await read_preloaded(session)
+
+    world.run(run())
     return said
 
 
@@ -66,3 +84,20 @@ def test_the_database_gets_different_values_of_the_wanted_size() -> None:
 def test_a_full_database_ends_the_run_with_its_own_error() -> None:
     with pytest.raises(NodeProblem, match=r"cannot store 3 MB: preload\d+ failed with .*no space left"):
         filled(3)
+
+
+@pytest.mark.parametrize(
+    ("on_n2", "reason"),
+    [
+        ({}, ""),
+        ({"preload3": None}, "Preloaded data is lost: at the end of the run, n2 returned nothing for 1 of 20 values (preload3)"),
+        ({"preload4": "ab"}, "Preloaded data is changed: at the end of the run, n2 returned other data for 1 of 20 values (preload4)"),
+    ],
+)  # fmt: skip
+def test_the_data_is_read_back_through_every_node(
+    on_n2: dict[str, str | None], reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Store, "on_n2", on_n2)
+    journal = MemoryJournal(Header(guarantees={"preload": True}))
+    filled(2, Recorder(journal, lambda: 0))
+    assert Preload().check(read_journal(journal.bytes())).reason == reason

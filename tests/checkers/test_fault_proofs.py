@@ -1,0 +1,139 @@
+"""A fault counts if it hit the database and lasted until its heal. A heal counts if it ended the fault."""
+
+from __future__ import annotations
+
+from typing import Any, get_args
+
+import pytest
+
+from sunder.checkers.faults import HEAL_OF, Faults
+from sunder.history.history import History
+from sunder.history.op import NEMESIS, PROBE, Header, Op
+from sunder.nemeses.fault import Harm, tag_of
+
+Step = tuple[str, Any, Any]
+"""The name of a fault or of an observation, its description, and its evidence."""
+
+
+def did(f: str, about: Any = None, **evidence: Any) -> Step:
+    return f, about or {}, {"verified": True, **evidence}
+
+
+def saw(**state: Any) -> Step:
+    return "cluster-state", None, state
+
+
+def open_ones(family: str, *steps: Step, world: str = "docker", written: bool = False) -> dict[str, str]:
+    """Returns the open obligations with their reasons. The steps are 3 s apart."""
+    events: list[Op] = []
+    for number, (f, about, seen) in enumerate(steps):
+        process, meta = NEMESIS, {"family": family, "heal": f in HEAL_OF.values()}
+        if f == "cluster-state":
+            process, meta = PROBE, {"when": "now"}
+        time = number * 3_000_000_000
+        events += [Op(process, "invoke", f, None, about, meta=meta, time=time)]
+        events += [Op(process, "ok", f, None, seen, time=time)]
+    header = Header(world=world, families=(family,), config={"faults": "mine" * written})
+    return {p.obligation: p.text for p in Faults().check(History(header, events)).proofs if not p.is_met}
+
+
+def cut(link: str, **evidence: Any) -> Step:
+    return did("partition", {"blocked": [link.split(">")]}, **evidence)
+
+
+N1 = {"nodes": ["n1"]}
+CUT = saw(lost=["n1>n2"])
+HEALED = did("heal-partition", fired=9)
+
+
+def test_the_checker_knows_the_heal_of_every_fault() -> None:
+    instant = ("reset-connections", "kill-clients")
+    assert {tag_of(f): tag_of(f.heal) for f in get_args(Harm) if tag_of(f) not in instant} == HEAL_OF
+
+
+def test_a_partition_must_stop_packets_of_the_database() -> None:
+    missed = cut("n1>n2"), did("heal-partition", fired=0)
+    assert "it hit no packet of the database" in open_ones("partition", *missed)["fault:partition"]
+    assert not open_ones("partition", cut("n1>n2"), HEALED)
+    assert not open_ones("partition", *missed, world="sim"), "simulated nodes have no other path"
+
+
+def test_a_database_need_not_use_every_link() -> None:
+    steps = cut("n2>n3"), cut("n1>n2", fired=0), HEALED
+    assert not open_ones("partition", *steps)
+    assert (
+        "1 fault of the schedule had no effect"
+        in open_ones("partition", *steps, written=True)["fault:partition"]
+    )
+    dead = cut("n2>n3"), saw(processes={"n2": "dead"}, lost=["n2>n3"]), *steps[1:]
+    assert not open_ones("partition", *dead, written=True), "a dead node sends nothing"
+
+
+SLOW = did("impair", {"links": [["n1", "n2"]], "delay_ms": 100})
+SKEW = did("skew", {"offsets_ns": {"n1": 10**9}})
+
+
+@pytest.mark.parametrize(
+    ("family", "fault", "during", "heal", "text"),
+    [
+        ("partition", cut("n1>n2"), CUT, HEALED, "the partition ended at 6 s without a heal: n1>n2 carried"),
+        ("network", SLOW, saw(slow={"n1>n2": 10**8}), did("restore-links", fired=9), "the impair ended at 6 s"),
+        ("pause", did("pause", N1), saw(processes={"n1": "paused"}), did("resume", N1), "the pause ended at 6 s"),
+        ("kill", did("kill", N1), saw(processes={"n1": "dead"}), did("restart", N1), "the kill ended at 6 s"),
+        ("clock", SKEW, saw(clocks={"n1": {"offset_ns": 10**9}}), did("reset-clocks"), "the skew ended at 6 s"),
+    ],
+)  # fmt: skip
+def test_a_fault_must_last_until_its_heal(
+    family: str, fault: Step, during: Step, heal: Step, text: str
+) -> None:
+    assert open_ones(family, fault, during, saw(), heal)[f"fault:{family}"].startswith(text)
+    assert not open_ones(family, fault, during, during, heal, saw())
+    assert not open_ones(family, fault, during, saw(), during, heal), "one observation can be wrong"
+
+
+def test_kubernetes_may_start_a_killed_node() -> None:
+    steps = did("kill", N1), saw(processes={"n1": "dead"}), saw(), saw(), did("restart", N1)
+    assert not open_ones("kill", *steps, world="kubernetes")
+
+
+OWN = did("custom", N1, before={"n1": "0"}, after={"n1": "1"})
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "wanted"),
+    [
+        ("1", "0", {}),
+        ("1", "1", {"heal:mine": "the fault mine is still active on n1"}),
+        ("0", "0", {"fault:mine": "the fault mine ended on n1 before its heal at 3 s"}),
+    ],
+)
+def test_observe_proves_a_fault_of_the_user_and_its_heal(
+    before: str, after: str, wanted: dict[str, str]
+) -> None:
+    found = open_ones("mine", OWN, did("end-custom", N1, before={"n1": before}, after={"n1": after}))
+    assert {name: text.partition(":")[0] for name, text in found.items()} == wanted
+
+
+PARTLY = did("heal-partition", verified=False, fired=9, after={"lost": ["n1>n2"]})
+STILL_SLOW = did("restore-links", verified=False, fired=9), did("restore-links")
+
+
+@pytest.mark.parametrize(
+    ("family", "steps", "text"),
+    [
+        ("partition", (cut("n1>n2"),), "the partition at 0 s was never healed"),
+        ("partition", (cut("n1>n2"), PARTLY, CUT), "the partition is only partly healed (n1>n2 still cut)"),
+        ("partition", (cut("n1>n2"), PARTLY, saw()), None),
+        ("partition", (cut("n1>n2"), PARTLY, HEALED), None),
+        ("network", (SLOW, *STILL_SLOW, saw(slow={"n1>n2": 10**8})), "restore-links had no visible effect"),
+        ("network", (SLOW, *STILL_SLOW, saw()), None),
+        ("pause", (did("pause", N1), did("resume", N1, verified=False)), "resume had no visible effect: n1 is still paused"),
+        ("clock", (SKEW, did("reset-clocks", verified=False)), "reset-clocks had no visible effect"),
+        ("disk-full", (did("fill-disk", N1), did("mend-disk", N1, after={"problem": "full"})), "full"),
+        ("membership", (did("leave"), did("settle-ring", verified=False, after={"refused": "no"})),
+         "a change of the members was never completed: no"),
+        ("kill", (did("kill", N1), did("restart", N1, verified=False)), None),  # this is the node's obligation
+    ],
+)  # fmt: skip
+def test_a_heal_must_end_its_fault(family: str, steps: tuple[Step, ...], text: str | None) -> None:
+    assert open_ones(family, *steps).get(f"heal:{family}") == text

@@ -1,0 +1,218 @@
+"""Before the first fault, a write through one node must be seen through each node that serves reads."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any, ClassVar, cast
+
+import pytest
+from commands import printed
+from containers import node_image
+
+import sunder
+from sunder.checkers.formation import Formation, Formed
+from sunder.harness.config.settings import Settings
+from sunder.harness.machine import exits
+from sunder.harness.systems import formation
+from sunder.harness.systems.custom import system_of
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.history.history import History
+from sunder.history.op import PROBE, Header, Op
+
+NODES = ("n1", "n2", "n3")
+
+
+class Machine:
+    """A node without a process."""
+
+    address, endpoint = "10.0.0.1", ("127.0.0.1", 7)
+
+    async def software(self, packages: tuple[str, ...]) -> dict[str, str]:
+        return {}
+
+
+class ReadOnly(Exception):
+    """The node is a replica."""
+
+
+class Client(sunder.Client):
+    """Only n2 accepts writes. `n3` is the data of the third node, or what it raises."""
+
+    port = 1
+    definite = (ReadOnly,)
+    shared: ClassVar[dict[str, Any]] = {}
+    n3: ClassVar[Any] = shared
+
+    async def open(self, node: sunder.Node) -> None:
+        self.node = node.name
+
+    async def read(self, key: str) -> Any:
+        data = self.n3 if self.node == "n3" else self.shared
+        if isinstance(data, Exception):
+            raise data
+        return data.get(key)
+
+    async def write(self, key: str, value: Any) -> None:
+        if self.node != "n2":
+            raise ReadOnly
+        self.shared[key] = value
+
+    add = write
+
+    async def cas(self, key: str, old: Any, new: Any) -> None:
+        await self.write(key, new)
+
+    async def watch(self, key: str, position: int) -> list[Any]:
+        return [[1, value] for value in [await self.read(key)] if value]
+
+    async def txn(self, steps: list[Any]) -> list[Any]:
+        [[f, key, value]] = steps
+        if f != "r":
+            await self.write(key, [value] if f == "append" else value)
+        return [[f, key, await self.read(key) if f == "r" else value]]
+
+
+def formed(n3: Any, monkeypatch: pytest.MonkeyPatch, workload: str = "register") -> Formed:
+    monkeypatch.setattr(Client, "n3", n3)
+    monkeypatch.setattr(formation, "REFUSAL_S", 0)
+    kind = system_of(Client)
+    kind.formation_seconds = 0.15
+    system = kind(Settings(workload=workload))
+    asyncio.run(system.begin({name: cast("RunningNode", Machine()) for name in NODES}))
+    assert system.formation is not None
+    return system.formation
+
+
+@pytest.mark.parametrize("workload", ["register", "set", "counter", "watch", "append", "wr", "lock"])
+def test_a_node_that_never_joined_is_named(workload: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    Client.shared.clear()
+    assert (
+        formed(Client.shared, monkeypatch, workload).summary()
+        == "a write through n2 was seen through n1, n2, n3"
+    )
+    assert not Client.shared.keys() & {f"k{number}" for number in range(100_000)}
+    Client.shared.clear()
+    assert "a write through n2 was not seen through n3" in formed({}, monkeypatch, workload).problem()
+
+
+def test_a_node_may_refuse_reads_but_must_not_be_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    Client.shared.clear()
+    standby = formed(ReadOnly(), monkeypatch)
+    assert (standby.problem(), standby.standbys) == ("", ("n3",))
+    Client.shared.clear()
+    assert "n3 answered no read" in formed(ConnectionResetError(), monkeypatch).problem()
+
+
+@pytest.mark.parametrize(("step", "reason"), [(1, ""), (0, "the cluster never formed: n1, n2, n3 never")])
+def test_without_a_marker_messages_must_pass_from_node_to_node(step: int, reason: str) -> None:
+    events = [Op(PROBE, "invoke", "formation"), Op(PROBE, "ok", "formation", value={"unmarked": "one queue"})]
+    for message in range(60):
+        for f, node in (("enqueue", NODES[message % 3]), ("dequeue", NODES[(message + step) % 3])):
+            events += [Op(0, kind, f, "queue", message, node=node) for kind in ("invoke", "ok")]
+    found = Formation().check(History(Header(nodes=NODES), events)).reason
+    assert found.startswith(reason) and bool(found) == bool(reason)
+
+
+SERVER = """
+import os, socket, sys, time, urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+first, values = sys.argv[1], {}
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        if first == "-":
+            self.answer(values.get(self.path, b""))
+        else:
+            self.answer(urllib.request.urlopen(f"http://{first}:8000{self.path}", timeout=0.3).read())
+
+    def do_PUT(self):
+        value = self.rfile.read(int(self.headers["Content-Length"]))
+        if first == "-":
+            values[self.path] = value
+        else:
+            urllib.request.urlopen(urllib.request.Request(f"http://{first}:8000{self.path}", value, method="PUT"), timeout=0.3)
+        self.answer(b"")
+
+    def answer(self, text):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(text)
+
+    def log_message(self, *_): ...
+
+class Server(ThreadingHTTPServer):
+    def handle_error(self, *_): ...
+
+if "ordered" in sys.argv:
+    time.sleep(1) if first == "-" else socket.create_connection((first, 8000))
+Server(("", 8000), Handler).serve_forever()
+"""
+"""Forwards all requests to the first node, unless its argument is `-`."""
+
+CLIENT = """
+from urllib.request import Request, urlopen
+
+import sunder
+
+
+class Client(sunder.Client):
+    port = 8000
+
+    def open(self, node):
+        self.url = f"http://{node.address}:{node.port}/"
+
+    def read(self, key):
+        return urlopen(self.url + key, timeout=2).read() or None
+
+    def write(self, key, value):
+        urlopen(Request(self.url + key, str(value).encode(), method="PUT"), timeout=2)
+"""
+
+SYSTEM = f"""
+
+class Forwarding(sunder.System):
+    packages = ("python3",)
+    start_order = "first-alone"
+    formation_seconds = 2
+
+    def command(self, node, nodes):
+        return f"python3 server.py {{nodes[0].address if node.name == 'n2' else '-'}} ordered"
+
+    def files(self, node, nodes):
+        return {{"server.py": {SERVER!r}}}
+"""
+
+
+@pytest.mark.docker
+def test_nodes_start_in_order_and_try_names_the_one_that_never_joined(tmp_path: Path) -> None:
+    file = tmp_path / "forwarding.py"
+    file.write_text(CLIENT + SYSTEM)
+    out = " ".join(printed(["try", str(file)], exits.INVALID).out.split())
+    assert "the cluster never formed: a write through n1 was not seen through n3 within" in out
+
+
+@pytest.mark.docker
+def test_a_partition_also_cuts_a_second_network(tmp_path: Path) -> None:
+    (tmp_path / "server.py").write_text(SERVER)
+    (tmp_path / "two_networks.py").write_text(CLIENT)
+    node = (
+        f"image: '{node_image()}', volumes: ['./server.py:/server.py:ro'], entrypoint: [python3, /server.py"
+    )
+    (tmp_path / "compose.yaml").write_text(
+        f"services:\n  a: {{{node}, '-'], networks: {{front: {{}}, back: {{aliases: [behind]}}}}}}\n"
+        f"  b: {{{node}, behind], networks: [front, back]}}\nnetworks: {{front: {{}}, back: {{}}}}\n"
+    )
+    result = sunder.run(
+        client=str(tmp_path / "two_networks.py"),
+        compose=str(tmp_path / "compose.yaml"),
+        faults=[{"at": "500ms", "fault": "partition", "between": [["a"], ["b"]], "for": "2s"}],
+        time="3s",
+        rate=20,
+        seed=1,
+    )
+    proofs = {proof.obligation: proof for check in result.checks for proof in check.proofs}
+    assert proofs["formation"].text == "a write through a was seen through a, b"
+    assert proofs["fault:partition"].is_met and proofs["heal:partition"].is_met, result
+    assert any(op.node == "b" and op.type != "ok" for op in result.history.client)
