@@ -28,7 +28,7 @@ from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, processes, screen
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import costs, coverage, next_steps, results
+from sunder.harness.report import agreement, costs, coverage, next_steps, results
 from sunder.harness.report.explanation import explain_worst
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.wording import count
@@ -41,7 +41,7 @@ from sunder.history.op import Header
 
 GROUPS = {
     "What to test": "system options client plugins workload checkers waive combination mutant",
-    "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max",
+    "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose containers leave_running",
     "Kubernetes": "kubernetes manifest context namespace service operator helper_image",
@@ -388,6 +388,8 @@ def print_result(
         screen.prose(f"tested   {tested}")
     if cost := costs.measured(found.results):
         screen.out(f"down     {costs.in_words(cost)}")
+    if time := agreement.measured(found.results):
+        screen.out(f"agreed   {agreement.in_words(time)}")
     for verdict in found.results:
         if verdict.checker == "properties" and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")
