@@ -47,9 +47,6 @@ SHARES = ("none", "half", "all")
 UNCHANGED = "changed nothing"
 """If a client's method returns False, the error of the operation ends with these words."""
 
-NO_CONNECTION = "no connection"
-"""If an operation was never sent, its error begins with these words."""
-
 _NUMBERS = count(10_000)
 """The numbers of clients that do not belong to a worker, such as those that look for the leader."""
 

@@ -12,12 +12,13 @@ from sunder.checkers.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.config.settings import UsageProblem
 from sunder.harness.systems.cluster import Cluster
-from sunder.harness.systems.driver import NO_CONNECTION, DriverConnection, describe
+from sunder.harness.systems.driver import DriverConnection, describe
 from sunder.harness.systems.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.systems.properties import Violated, properties_of
 from sunder.harness.worlds.nodes.node import explained
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.processes import concurrently
+from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
 
 if TYPE_CHECKING:

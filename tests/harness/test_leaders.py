@@ -93,6 +93,7 @@ def play(
     """
     monkeypatch.setattr(clusters, "LOOK_S", 0)
     monkeypatch.setattr(clusters, "REST_S", 0)
+    monkeypatch.setattr(sunder.System, "formation_seconds", 0)  # these clients cannot write a marker
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
