@@ -173,4 +173,4 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Look:
 
 
 def _homes_of_ranges(history: History) -> dict[str, list[str]]:
-    return next((look.value for look in reversed(history.observed("ranges"))), {})
+    return next((look.value for look in reversed(history.observed("ranges"))), dict[str, list[str]]())

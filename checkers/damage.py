@@ -4,14 +4,13 @@ One lost write can cause thousands of anomalies, and most of them involve health
 again, with parts of the history:
 
 - The shortest beginning of the history that is invalid contains the first anomaly.
-- If the history is no longer invalid without the answers of one node, this node differs from the others.
+- If the history is valid without the answers of one node, this node differs from the others.
 
 It changes only how anomalies are ordered and described, never the verdict.
 """
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -142,7 +141,7 @@ def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | Non
         for op in history.client:
             if op.node == node and _informs(op):
                 events[op.end] = replace(events[op.end], type="info", value=op.invoke.value, meta={})
-        if judge(History(history.header, events)).valid in (Valid.VALID, Valid.UNKNOWN):
+        if judge(History(history.header, events)).valid is Valid.VALID:
             suspects.append(node)
     return suspects[0] if len(suspects) == 1 else None
 
@@ -150,11 +149,10 @@ def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | Non
 def _destroying_fault(history: History, nodes: set[str | None], begin: int, end: int) -> Operation | None:
     """Returns the last fault between two events after which one of the nodes may lack data."""
     for fault in reversed(history.nemesis):
-        meta, asked = fault.invoke.meta, description(fault)
-        if begin < fault.end and fault.index < end and fault.possible and not meta.get("heal"):
-            hit: list[Any] = [*(asked.get("nodes") or ()), asked.get("node")]
-            if str(meta.get("family")) in DESTROYING and any(node in hit for node in nodes - {None}):
-                return fault
+        meta = fault.invoke.meta
+        destroys = fault.possible and not meta.get("heal") and str(meta.get("family")) in DESTROYING
+        if destroys and begin < fault.end and fault.index < end and not nodes.isdisjoint(_hit(fault)):
+            return fault
     return None
 
 
@@ -165,6 +163,8 @@ def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly
     begin, end, relation = proof[0].index, _visible_at(history, anomaly), "this followed"
     if node is not None:
         fault = _destroying_fault(history, {node}, -1, end)
+    elif anomaly.kind == "rolled-back" and (fault := _wrong_clock(history, proof[:-1])):
+        relation = "a clock may have ordered the writes wrongly, because of"
     elif anomaly.kind in LOST:
         # A write is most likely lost soon after it was made, on the node that acknowledged it.
         writes = [op for op in proof if not _informs(op)] or proof
@@ -175,9 +175,8 @@ def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly
         fault = _destroying_fault(history, {op.node for op in proof}, begin, end)
     said = [f"only {node} gives wrong answers"] if node else []
     if fault is not None:
-        hit = description(fault).get("nodes") or [description(fault).get("node")]
         said.append(
-            f"{relation} `{name_of(fault)} {' '.join(map(str, hit))}` at {fault.invoke.time / 1e9:.1f} s"
+            f"{relation} `{name_of(fault)} {' '.join(_hit(fault))}` at {fault.invoke.time / 1e9:.1f} s"
         )
     anomaly = replace(anomaly, sentence="; ".join([anomaly.sentence, *said]))
     if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):
@@ -198,6 +197,28 @@ def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly
     )
 
 
+def _wrong_clock(history: History, writes: list[Operation]) -> Operation | None:
+    """Returns a clock fault that was active on a node while it made one of these writes."""
+    clocks = [op for op in history.nemesis if op.invoke.meta.get("family") == "clock" and op.possible]
+    for write in writes:
+        for fault in reversed([op for op in clocks if op.index < write.end]):
+            if _hit(fault) and write.node not in _hit(fault):
+                continue
+            if not fault.invoke.meta.get("heal"):
+                return fault
+            if fault.end < write.index:
+                break
+    return None
+
+
+def _hit(fault: Operation) -> list[str]:
+    """Returns the nodes that a fault names."""
+    asked = description(fault)
+    several: list[Any] = [asked.get(field) for field in ("nodes", "offsets_ns", "rates_ppm")]
+    named = [node for each in several if type(each) in (list, dict) for node in each]
+    return [str(node) for node in (*named, asked.get("node")) if node]
+
+
 def _first_destroying_fault(history: History, write: Operation, end: int) -> Operation | None:
     """Returns the first fault after a write that may have destroyed it on the node that acknowledged it."""
     first = None
@@ -216,8 +237,8 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
         return anomaly
     if anomaly.sentence.startswith("Lost write"):  # the final reads prove it
         return replace(anomaly, kind="lost")
-    *earlier, read = history.at(anomaly.proof) or [None]
-    if read is None or not anomaly.sentence.startswith("Stale read") or read.f not in ("get", "cas"):
+    *earlier, read = history.at(anomaly.proof)
+    if not anomaly.sentence.startswith("Stale read") or read.f not in ("get", "cas"):
         return anomaly
     ops = history.once(History.by_key).get(read.key, [])
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]

@@ -168,7 +168,9 @@ class WitnessText:
         # If the witness adds, removes or reads elements, its values are elements of a set or cart, not ids of puts.
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)
         self._shared = _shared_keys(self.operations)
-        self._quorums: dict[str, int] = next((look.value for look in history.observed("quorums")), {})
+        self._quorums: dict[str, int] = next(
+            (look.value for look in history.observed("quorums")), dict[str, int]()
+        )
         self.homes: list[str] = homes(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
         """The home replicas of the anomaly's key at the end of the run, if they are known."""
         self._mine: dict[Any, set[Any]] = {}

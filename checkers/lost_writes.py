@@ -233,7 +233,7 @@ def _final_nodes(history: History) -> set[str]:
     """
     served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
     asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
-    absent = [look.value for look in history.observed("absent") if isinstance(look.value, dict)]
+    absent: list[Any] = [look.value for look in history.observed("absent") if type(look.value) is dict]
     return served & asked.union(*absent)
 
 

@@ -149,7 +149,7 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
         name = verdict.checker
         of_clients = name in PROMISES and name not in (*OF_EVERY_SYSTEM, "convergence", "promises")
         found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
-        return partial(run_checker, name) if found else None
+        return partial(_judge_part, name) if found else None
 
     with suppress(TooLarge, MemoryError, OverBudget), around("witnesses"):
         ordered = [
@@ -161,6 +161,16 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
             for v, original in zip(minimal, verdicts, strict=True)
         ]
     return dict(zip(wanted, verdicts, strict=True))
+
+
+def _judge_part(name: str, history: History) -> Verdict:
+    """Judges a changed copy of a history. Raises OverBudget if the time is over, so that no further copy is judged."""
+    try:
+        return CHECKERS[name]().check(history)
+    except (OverBudget, TooLarge, MemoryError):
+        raise
+    except Exception as problem:  # the anomaly is proven, even if its explanation fails
+        return conclude(history, name, undecided=repr(problem))
 
 
 def run_checker(name: str, history: History, around: Around = nullcontext) -> Verdict:

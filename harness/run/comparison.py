@@ -182,6 +182,8 @@ class Comparison:
     async def _read(self, node: str, keys: Sequence[_Key]) -> dict[int, Op]:
         """Reads keys through a node. Returns the completion of each successful read, by the position of its key."""
         waiting, found = enumerate(keys), dict[int, Op]()
+        limit_seconds = self._session.system.last_read_seconds
+        stop_ns = self._world.now_ns() + limit_seconds * 1e9
         if keys:
             self._errors.pop(node, None)
 
@@ -190,6 +192,9 @@ class Comparison:
             clients: dict[str, Client] = {}
             with ExitStack() as stack:
                 for at, key in waiting:
+                    if self._world.now_ns() >= stop_ns:
+                        self._errors[node] = f"it had answered only some keys after {limit_seconds:g} s"
+                        return
                     workload = key.part.test.workload
                     if workload.name not in clients:
                         clients[workload.name] = stack.enter_context(closing(key.part.client(process, node)))

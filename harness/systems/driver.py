@@ -384,11 +384,7 @@ class DriverConnection:
 
     async def _read(self, key: str) -> Returned:
         found = await self._call("read", key)
-        return (
-            cast("Returned", found)
-            if isinstance(found, Returned)
-            else Returned([] if found is None else [found])
-        )
+        return found if isinstance(found, Returned) else Returned([] if found is None else [found])
 
     async def get(self, key: str, **_quorum: int | None) -> Siblings:
         found = await self._read(key)

@@ -108,3 +108,14 @@ def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
     assert "xe9 \\x1b[2J and more" in phantom.sentence
     assert phantom.sentence.isprintable()
     assert len(phantom.sentence) < 1_100
+
+
+def test_a_write_that_an_older_one_has_beaten_names_a_wrong_clock() -> None:
+    clock = 'nemesis invoke clock {"offsets_ns":{"n1":9}} family=clock\nnemesis ok clock {"verified":true}\n'
+    final = "reader invoke get key=x final=true\nreader ok get [1] key=x\n"
+    text = "".join(
+        ["nemesis info phase safety\n", clock, put("x", 1, "n1"), put("x", 2, "n2"), kill("n2"), final]
+    )
+    header = Header(system="toy", world="docker", guarantees={"lost_writes": "register"})
+    [verdict] = check_all(parse(text, header), ["lost_writes"])
+    assert "a clock may have ordered the writes wrongly, because of `clock n1`" in verdict.reason

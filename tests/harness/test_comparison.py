@@ -57,8 +57,12 @@ def ended(
 ) -> dict[str, Verdict]:
     """Writes 5 and then 7, and runs the last phases of a test. Returns the verdicts of the checkers about data."""
     world = VirtualWorld()
+
+    def answer(node: str) -> Any:
+        return answers(node, world.now_ns() / 1e9)
+
     own = {
-        "answer": lambda node: answers(node, world.now_ns() / 1e9),
+        "answer": answer,
         "promises": {"register": promise},
         "follow_leader": follow_leader,
     }

@@ -154,3 +154,13 @@ def test_hints_restarts_and_deletes_break_no_promise() -> None:
         await s.world.sleep(RECENTLY_NS)
 
     assert reported(use, reap_after_ms=300, reap_interval_ms=100) == []
+
+
+def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:
+    async def delete_hint_early(s: Scene) -> None:
+        home, record = s.nodes["n1"].coordinator.place(KEY).homes[0], versions.encode(NOWHERE)
+        s.nodes[home].replica.join(KEY, record)
+        promise(s, promises.HintDeleted(home, KEY, record))
+
+    [broken] = reported(delete_hint_early)
+    assert broken.why.endswith("has not synced it to its disk yet")

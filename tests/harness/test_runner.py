@@ -73,7 +73,7 @@ def test_every_node_is_inspected_before_and_after_the_final_reads(result: Result
     }
 
 
-@pytest.mark.parametrize(("interval", "valid"), [("1s", Valid.INVALID), ("20s", Valid.VALID)])
+@pytest.mark.parametrize(("interval", "valid"), [("1s", Valid.INVALID), ("20s", Valid.UNKNOWN)])
 def test_different_digests_are_judged_only_after_enough_time(
     interval: str, valid: Valid, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,15 +38,18 @@ class Horizons:
         self._since_ns: dict[Difference, int] = {}
         self._looked_ns = 0
         self._rings: object = None
+        self._skewed = set[str]()
+        """The nodes whose clock has been wrong."""
         self._unsure = set[str]()
-        """The nodes whose horizon may be too low, because they restarted with a wrong clock (store/horizon.py)."""
+        """Those of them that have restarted since. After a reboot, ages come from the wall clock, so the horizon may be
+        too low (store/horizon.py)."""
 
     def is_due(self, now_ns: int) -> bool:
         return now_ns - self._looked_ns >= LOOK_EVERY_NS
 
     def recovered(self, name: str, now_ns: int) -> None:
         """Says that a node has started."""
-        if self._machines[name].deviation.at(now_ns):
+        if name in self._skewed or self._machines[name].deviation.at(now_ns):
             self._unsure.add(name)
 
     def forget(self, key: bytes) -> None:
@@ -60,6 +63,7 @@ class Horizons:
         rings = {node.ring.version for node in self._nodes.values()}
         before = {} if destroyed or rings != self._rings or len(rings) > 1 else self._since_ns
         self._looked_ns, self._rings = now_ns, rings
+        self._skewed |= {name for name, machine in self._machines.items() if machine.deviation.at(now_ns)}
         self._since_ns = {each: before.get(each, now_ns) for key in keys for each in self._differences(key)}
         horizons: dict[str, int] = {}
         for each, since_ns in self._since_ns.items():
