@@ -11,6 +11,7 @@ It changes only how anomalies are ordered and described, never the verdict.
 
 from collections import Counter
 from collections.abc import Callable
+from typing import Any
 
 from msgspec.structs import replace
 
