@@ -5,6 +5,7 @@ A run whose faults changed nothing proves nothing, and neither does a run whose 
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
@@ -306,6 +307,7 @@ class _Sign(NamedTuple):
     """Something that every observation must show until the operation `end`."""
 
     nodes: tuple[str, ...]
+    """The nodes whose restart hides the sign for a moment."""
     is_gone: Callable[[ClusterState], bool]
     text: str
     """What an observation shows if the sign is gone."""
@@ -334,29 +336,37 @@ def _early_ends(history: History, family: str) -> Iterator[str]:
 def _signs(history: History, position: int) -> Iterator[_Sign]:
     fault = history.nemesis[position]
     about = description(fault)
-    if fault.f == "partition":
+    is_plain = about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100
+    if fault.f == "partition" or (fault.f == "impair" and is_plain):
         end = _successor(history, position)
-        for a, b in _links(fault):
-            yield _Sign((a, b), lambda s, a=a, b=b: s.carries(a, b), f"{a}>{b} carried packets again", end)
-    elif fault.f == "impair" and (
-        about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100
-    ):
-        end = _successor(history, position)
-        for a, b in _links(fault):
-            yield _Sign((a, b), lambda s, a=a, b=b: _is_sound(s, a, b), f"{a}>{b} was sound again", end)
+        is_gone, text = (_carries, "carried packets") if fault.f == "partition" else (_is_sound, "was sound")
+        for link in _links(fault):
+            yield _Sign(link, partial(is_gone, link), f"{'>'.join(link)} {text} again", end)
     elif fault.f == "skew" and not _clocks_move(history, position):
         end = next((op for op in _later(history, position) if family_of(op) == "clock"), None)
         for node in about.get("offsets_ns") or ():
-            text = f"the clock of {node} was right again"
-            yield _Sign((node,), lambda s, n=node: n not in (*s.clocks, *s.processes, *s.silent), text, end)
+            yield _Sign((node,), partial(_is_on_time, node), f"the clock of {node} was right again", end)
     elif fault.f == "pause" or (HEAL_OF[fault.f] == "restart" and not _restarts_nodes(history)):
         for node in _nodes(fault):
             end = next((op for op in _later(history, position) if _may_start(op, node)), None)
-            yield _Sign((), lambda s, n=node: n not in s.processes, f"{node} ran again", end)
+            # If another program starts a paused node again, sunder pauses it again. A killed node just runs.
+            yield _Sign((node,) if fault.f == "pause" else (), partial(_runs, node), f"{node} ran again", end)
 
 
-def _is_sound(state: ClusterState, source: str, destination: str) -> bool:
-    return state.carries(source, destination) and f"{source}>{destination}" not in (*state.slow, *state.lossy)
+def _carries(link: tuple[str, str], state: ClusterState) -> bool:
+    return state.carries(*link)
+
+
+def _runs(node: str, state: ClusterState) -> bool:
+    return node not in state.processes
+
+
+def _is_on_time(node: str, state: ClusterState) -> bool:
+    return node not in (*state.clocks, *state.processes, *state.silent)
+
+
+def _is_sound(link: tuple[str, str], state: ClusterState) -> bool:
+    return state.carries(*link) and ">".join(link) not in (*state.slow, *state.lossy)
 
 
 def _clocks_move(history: History, position: int) -> bool:
@@ -402,7 +412,7 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | N
 
 
 def _is_calm(look: _Look, sign: _Sign) -> bool:
-    return look.state.restarts.keys().isdisjoint(sign.nodes or look.state.restarts)
+    return look.state.restarts.keys().isdisjoint(sign.nodes)
 
 
 def _observed_end(history: History, position: int) -> Iterator[str]:
@@ -505,7 +515,7 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
         case "heal-partition" if cut := links_still_cut(heal):
             cut = [str(link) for link in cut if all(link in state.lost for state in later)]
             return f"the partition is only partly healed ({', '.join(cut)} still cut)" if cut else ""
-        case "restore-links" if any(all(_is_sound(s, *link) for link in _links(fault)) for s in later):
+        case "restore-links" if any(all(_is_sound(link, s) for link in _links(fault)) for s in later):
             return ""
         case "resume":
             paused = seen.get(node, "paused") == "paused" and all(

@@ -7,7 +7,8 @@ workload's own values must have passed from node to node.
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any, cast
+from contextlib import suppress
+from typing import Any
 
 import msgspec
 
@@ -122,6 +123,7 @@ def _values(op: Operation) -> Iterator[tuple[Any, bool]]:
         op.f == "balances" and op.type == "ok"
     ):
         yield repr(op.value), True
-    elif op.f == "poll" and op.type == "ok" and isinstance(op.value, list):
-        records = cast("list[Any]", op.value)
-        yield from ((repr(each[-1]), True) for each in records if isinstance(each, list) and each)  # pyright: ignore[reportUnknownArgumentType]
+    elif op.f == "poll" and op.type == "ok":
+        with suppress(msgspec.ValidationError):
+            records = msgspec.convert(op.value, list[tuple[Any, Any, Any]])
+            yield from ((repr(record), True) for _, _, record in records)

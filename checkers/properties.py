@@ -208,7 +208,8 @@ def _contradictions(
                 undone.setdefault(position, []).append(first.pop(position)[1])
         if settled == NEVER:
             return  # the restore failed, so nothing is known about the data
-        facts = cast("dict[str, Any]", op.value) if isinstance(op.value, dict) else {}
+        answer: Any = op.value
+        facts = cast("dict[str, Any]", answer) if isinstance(answer, dict) else {}
         for position, value in facts.items():
             if value in undone.get(position, ()) or (op.index <= settled and position not in first):
                 continue

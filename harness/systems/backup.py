@@ -62,7 +62,7 @@ class Backup(Fault):
 
     async def heal(self, cluster: Cluster, node: Node) -> None:
         """Restores the latest backup. Does nothing if it has already been restored."""
-        taken = cluster.backup
+        taken: Taken | None = cluster.backup
         if taken is None:
             return
         if taken.changing is not None:

@@ -20,7 +20,6 @@ from sunder.harness.worlds.nodes.remote import NodeProblem, write_file
 from sunder.workloads.connection import Definite, Indefinite
 
 if TYPE_CHECKING:
-    from sunder.harness.systems.backup import Taken
     from sunder.harness.systems.custom import System
 
 CLOSE_S = 1.0
@@ -60,9 +59,10 @@ class Cluster:
         self._running = running
         self._loop = asyncio.get_running_loop()
         self._rest_s = REST_S if has_faults else CALM_S
-        self.backup: Taken | None = None
+        self.backup: Any = None
         """The latest backup, until it is restored."""
-        self.restored: list[Taken] = []
+        self.restored: list[Any] = []
+        """The backups that have been restored."""
         self.marker_numbers = count()
         self.observed: dict[tuple[str, str], tuple[object, object]] = {}
         """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""

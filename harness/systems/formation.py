@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from itertools import cycle
@@ -42,6 +43,9 @@ REFUSAL_S = 2.0
 
 TRIAL_S = 5.0
 """How long to wait until the node that took a marker returns it. Otherwise, the client cannot use new keys."""
+
+UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
+"""Matches the errors of requests that no node has answered."""
 
 OUTCOMES = ("saw", "missed", "standby")
 
@@ -208,5 +212,5 @@ class Formation:
 
     def _stands_by(self, node: str, problem: Exception) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
-        is_expected = isinstance(problem, Definite) and not str(problem).startswith(NO_CONNECTION)
+        is_expected = isinstance(problem, Definite) and not UNREACHED.match(str(problem))
         return is_expected or not self.system.standbys_serve or self.cluster.follows(node)

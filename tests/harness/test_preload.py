@@ -55,10 +55,12 @@ def filled(size_mb: int, recorder: Recorder | None = None) -> list[str]:
     def progress(made: Progress) -> None:
         said.append(made.phase)
 
-    system = SimpleNamespace(
-        connection=lambda _transport, node: DriverConnection(Store, lambda _: sunder.Node(node, "here", 1))
-    )
-    system.only, system.nodes_with_all_data, system.last_read_seconds = lambda _: system, list, 30
+    system: Any = SimpleNamespace(nodes_with_all_data=list, last_read_seconds=30)
+
+    def connection(_transport: None, node: str) -> DriverConnection:
+        return DriverConnection(Store, lambda _: sunder.Node(node, "here", 1))
+
+    system.connection, system.only = connection, {"register": system}.get
     settings = Settings(preload_mb=size_mb, concurrency=4)
     session: Any = SimpleNamespace(
         test=SimpleNamespace(settings=settings, seed=1), world=world, system=system, progress=progress
