@@ -225,6 +225,8 @@ TERMS: dict[str, Any] = {
     "logs": bool,
     "crashes": bool | CrashGuarantee,
     "properties": PropertiesGuarantee,
+    "formation": bool,
+    "preload": bool,
 }
 """Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""
 

@@ -13,8 +13,8 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.faults import BACKUP
 from sunder.checkers.registry import OF_EVERY_SYSTEM, PROMISES
-from sunder.checkers.restores import BACKUP
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import Header
 

@@ -54,6 +54,14 @@ POLL_S = 0.05
 CLOSE_S = 1.0
 
 
+SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
+"""What Python raises if code gets data that it does not expect."""
+
+
+class Unreadable(Indefinite):
+    """The method of a property stumbled over what a node had answered."""
+
+
 class Node(NamedTuple):
     """One node of the database, as clients see it."""
 
@@ -249,7 +257,8 @@ class DriverConnection:
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
 
-        Raises Violated if the property does not hold, and UsageProblem if the method's code is wrong.
+        Raises Violated if the property does not hold, and UsageProblem if the method's code is wrong. Raises Unreadable
+        if the method could not handle the node's answer.
         """
         try:
             answer = await self._ask(name)
@@ -258,6 +267,8 @@ class DriverConnection:
             if isinstance(cause, AssertionError) and _is_own_line(cause, self._kind):
                 raise Violated(str(cause)) from None
             self._check_code(name, problem)
+            if isinstance(cause, SLIPS) and _is_own_line(cause, self._kind):
+                raise Unreadable(str(problem)) from cause
             raise
         return about.read(name, answer)
 
@@ -384,11 +395,7 @@ class DriverConnection:
 
     async def _read(self, key: str) -> Returned:
         found = await self._call("read", key)
-        return (
-            cast("Returned", found)
-            if isinstance(found, Returned)
-            else Returned([] if found is None else [found])
-        )
+        return found if isinstance(found, Returned) else Returned([] if found is None else [found])
 
     async def get(self, key: str, **_quorum: int | None) -> Siblings:
         found = await self._read(key)

@@ -58,7 +58,11 @@ def of(system: System) -> dict[str, Any]:
     if isinstance(workload, Several):
         several = [pair for part in workload.parts for pair in of(system.only(part.name)).items()]
         return dict(several) | {checker: terms for checker, terms in several if terms}
-    found: dict[str, Any] = {"availability": True, **of_nodes(system, system.settings.families)}
+    found: dict[str, Any] = {
+        "availability": True,
+        "formation": True,
+        **of_nodes(system, system.settings.families),
+    }
     found |= _convergence(system, promised=system.replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
     for name, each in properties_of(system.client_type()).items():
