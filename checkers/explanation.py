@@ -113,6 +113,9 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
         case "logs":
             count = sum(len(matches) for matches in answer.values())
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
+        case "processes":
+            own = sum(not each.get("cause") for each in answer["exits"])
+            return f"{own} exit{'s' * (own != 1)} that sunder did not cause"
         case "exchanged":
             return f"{answer}"
         case "agreement":
@@ -168,7 +171,9 @@ class WitnessText:
         # If the witness adds, removes or reads elements, its values are elements of a set or cart, not ids of puts.
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)
         self._shared = _shared_keys(self.operations)
-        self._quorums: dict[str, int] = next((look.value for look in history.observed("quorums")), {})
+        self._quorums: dict[str, int] = next(
+            (look.value for look in history.observed("quorums")), dict[str, int]()
+        )
         self.homes: list[str] = homes(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
         """The home replicas of the anomaly's key at the end of the run, if they are known."""
         self._mine: dict[Any, set[Any]] = {}
@@ -254,6 +259,7 @@ def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> 
     for op, (index, time, by, what) in zip(text.operations, rows, strict=True):
         lines.append(f"{index}  {time:>{widths[1]}}  {by:<{widths[2]}}  {what}".rstrip())
         lines += [f"{'':10}{text.why(op)}"] if text.why(op) else []
+    lines += [f"{'':10}| {line}".rstrip() for line in anomaly.trace]
     lines += filter(None, [text.homes_text()])
     if not proof:
         return lines

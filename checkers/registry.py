@@ -10,7 +10,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import malformed_guarantee
-from sunder.checkers.restores import timelines
+from sunder.checkers.restore import timelines
 from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
@@ -48,7 +48,17 @@ WHERE_PROMISED = (
 )
 """The expensive checkers. They run only on request, or if the history declares their guarantee."""
 
-OF_EVERY_SYSTEM = ("availability", "outages", "logs", "crashes", "properties", "faults")
+OF_EVERY_SYSTEM = (
+    "availability",
+    "outages",
+    "logs",
+    "crashes",
+    "properties",
+    "formation",
+    "preload",
+    "faults",
+    "restore",
+)
 """The checkers that apply to every system. All other checkers that run by default assume the rules of the built-in
 store, for example that a put without a context overwrites nothing."""
 
@@ -77,10 +87,13 @@ PROMISES = {
     "availability": "every key can be read once the faults are over",
     "outages": "clients are served again soon after each fault",
     "staleness": "clients read recent data",
-    "logs": "no node logs a crash or a failed assertion",
-    "crashes": "no node exits unless a fault explains it",
+    "logs": "no node logs a panic, a failed assertion or another alarm",
+    "crashes": "no node exits unless sunder stops it, and every node comes back",
     "properties": "the properties that you have defined hold at every moment",
-    "faults": "every requested fault has an effect",
+    "formation": "the nodes form one cluster before the first fault",
+    "preload": "the data that was there before the test survives it",
+    "faults": "every requested fault has an effect, and ends when it is healed",
+    "restore": "a restore brings back the data of the backup",
 }
 """The promise that each checker tests, in words."""
 
@@ -149,7 +162,7 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
         name = verdict.checker
         of_clients = name in PROMISES and name not in (*OF_EVERY_SYSTEM, "convergence", "promises")
         found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
-        return partial(run_checker, name) if found else None
+        return partial(_judge_part, name) if found else None
 
     with suppress(TooLarge, MemoryError, OverBudget), around("witnesses"):
         ordered = [
@@ -161,6 +174,16 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
             for v, original in zip(minimal, verdicts, strict=True)
         ]
     return dict(zip(wanted, verdicts, strict=True))
+
+
+def _judge_part(name: str, history: History) -> Verdict:
+    """Judges a changed copy of a history. Raises OverBudget if the time is over, so that no further copy is judged."""
+    try:
+        return CHECKERS[name]().check(history)
+    except (OverBudget, TooLarge, MemoryError):
+        raise
+    except Exception as problem:  # the anomaly is proven, even if its explanation fails
+        return conclude(history, name, undecided=repr(problem))
 
 
 def run_checker(name: str, history: History, around: Around = nullcontext) -> Verdict:

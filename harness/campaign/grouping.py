@@ -100,7 +100,8 @@ def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
     members = [each for each in findings if each.fingerprint == fingerprint]
     # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
     # names this checker.
-    checker = f"invalid: {fingerprint.partition('/')[0]}: "
+    checkers = ("logs", "crashes") if results.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
+    checker = tuple(f"invalid: {name}: " for name in checkers)
     example = next((each for each in members if each.sentence.startswith(checker)), members[0])
     return Bug(id=fingerprint, sentence=causes.reason(example.sentence), failure=fingerprint)
 
@@ -112,7 +113,7 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
     found = saved.results
     assert found is not None
     sentences = {
-        results.fingerprint(saved.settings.system, v.checker, a.kind): a.sentence
+        results.fingerprint(saved.settings.system, *results.signature(v.checker, a)): a.sentence
         for v in reversed(found.ordered)
         for a in reversed(v.anomalies)
     }
@@ -146,7 +147,7 @@ def group_alike(
     All failures with the same fingerprint belong to one bug. It is the first of these that exists:
 
     * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the cells with this fingerprint also show,
+    * a bug that more than half of the cells with this fingerprint also show, unless it comes from a stack trace,
     * a new bug.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
@@ -165,7 +166,9 @@ def group_alike(
             shown[finding.cell].add(finding.bug)
         else:
             rest[finding.fingerprint].append(finding)
-    for fingerprint, members in sorted(rest.items(), key=lambda item: -len(item[1])):
+    for fingerprint, members in sorted(
+        rest.items(), key=lambda item: (not results.is_alarm(item[0]), -len(item[1]))
+    ):
         # Keep the result of an earlier search for the cause of these failures.
         earlier = untraced.get(fingerprint) or known.get(members[0].bug or "")
         was_searched = fingerprint in untraced or (not untraced and earlier is not None and bool(earlier.run))
@@ -179,6 +182,7 @@ def group_alike(
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
+        near = [] if results.is_alarm(fingerprint) else near  # a stack trace names its own bug
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
         known[name] = _judged(bug, described) if name == fingerprint else bug

@@ -87,6 +87,7 @@ def session(
         client=client,
         nemesis=SimpleNamespace(record_state=recovered),
         system=SimpleNamespace(
+            expected_exits=(),
             recovered=recovered,
             converges=False,
             asks_every_node=asks_every_node,

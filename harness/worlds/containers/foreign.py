@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Iterable
 from concurrent.futures import wait
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,14 @@ import docker.types
 import msgspec
 
 from sunder.harness.machine import limits
+from sunder.harness.machine.processes import is_alive
 from sunder.harness.worlds.containers.compose import Service
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     COPY_S,
     GUARD,
     GUARDS_LABEL,
+    OWNER_LABEL,
     RESTORE_S,
     DockerProblem,
     Engine,
@@ -32,13 +35,13 @@ from sunder.harness.worlds.containers.engine import (
     open_engine,
     start_command,
 )
-from sunder.harness.worlds.containers.node import ContainerNode, address_of
+from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode, address_of
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.agents import guard
 from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady
-from sunder.harness.worlds.nodes.program import FOLDER, HOME, Program
-from sunder.harness.worlds.nodes.provider import pack
+from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
+from sunder.harness.worlds.nodes.provider import archive, pack
 from sunder.harness.worlds.processes import concurrently
 from sunder.harness.worlds.world import Support
 
@@ -96,7 +99,7 @@ class ForeignContainers(Containers):
         """The logs of containers that an upgrade has replaced."""
         self._data = data
         self._data_mb = data_mb
-        self._began = int(time.time())
+        self._began_ns = time.time_ns()
 
     def support(self, family: str) -> Support:
         if family not in Disks.families:
@@ -113,6 +116,7 @@ class ForeignContainers(Containers):
         if self._running:
             await self._create(self._check_engine)
             self._folder.mkdir(parents=True, exist_ok=True)
+            await self._create(self._wait_for_others)
             return await self._create(self._find)
         addresses = await super().prepare()
         waiting = {name: each for name, each in self._services.items() if each.image or each.build}
@@ -131,6 +135,10 @@ class ForeignContainers(Containers):
         try:
             client, helper = await self._create(self._make_helper, node)
         except docker.errors.APIError as trouble:
+            if self._running and trouble.status_code == HTTPStatus.CONFLICT:
+                raise DockerProblem(
+                    f"Another run has just begun to test {node}: wait until it ends."
+                ) from None
             raise DockerProblem(
                 "The engine could not start the container that injects faults. This container needs an engine that runs as root: "
                 f"{trouble.explanation}"
@@ -147,7 +155,7 @@ class ForeignContainers(Containers):
         with open_engine() as client:
             api: Any = client.api
             old = self._ids[node]
-            self._earlier_logs[node] = self._earlier_logs.get(node, b"") + api.logs(old, since=self._began)
+            self._earlier_logs[node] = self._log_of(api, node)
             api.rename(old, f"sunder-{self.run_id}-{node}-{len(self._earlier_logs[node])}")
             service = _service(node, program)
             options = {**service.options, "volumes_from": [old]}
@@ -160,20 +168,31 @@ class ForeignContainers(Containers):
             return made
 
     async def collect(self, node: str) -> None:
-        def copy() -> None:
-            with open_engine() as client, part_file.open("wb") as file:
-                file.write(self._earlier_logs.get(node, b""))
-                for part in client.api.logs(self._ids[node], stream=True, follow=False, since=self._began):
-                    file.write(part)
+        def read() -> bytes:
+            with open_engine() as client:
+                return self._log_of(client.api, node)
 
-        # Copy the log to a temporary file first, because the thread may continue to write after a timeout.
-        part_file = self.log(node).with_suffix(".part")
         if node in self._ids:
             try:
-                await call_async(COPY_S, copy)
-                part_file.rename(self.log(node))
+                self._save_log(node, await call_async(COPY_S, read), self._began_ns if self._running else 0)
             except (docker.errors.DockerException, DockerProblem) as trouble:
+                self.unread[node] = str(trouble)
                 self.log(node).write_text(f"the engine could not read this log: {trouble}\n")
+
+    def _log_of(self, api: Any, node: str) -> bytes:
+        """Returns what the node's containers have printed, with a time before each line."""
+        since = self._began_ns // 10**9 if self._running else None
+        return self._earlier_logs.get(node, b"") + api.logs(self._ids[node], timestamps=True, since=since)
+
+    def _make(self, client: Engine, image: str, service: Service) -> str:
+        """Also gives each node a file for the Antithesis SDK, if its files can be changed."""
+        environment = service.options.get("environment") or {}
+        if service.name not in self._nodes or service.options.get("read_only") or SDK_OUTPUT in environment:
+            return super()._make(client, image, service)
+        options = {**service.options, "environment": {**environment, SDK_OUTPUT: SDK_FILE}}
+        made = super()._make(client, image, msgspec.structs.replace(service, options=options))
+        client.api.put_archive(made, "/", archive({SDK_FILE: b""}, 0o666))
+        return made
 
     def release(self) -> None:
         guards, self._guards = self._guards, []
@@ -182,6 +201,21 @@ class ForeignContainers(Containers):
             done, _ = wait(ended, RESTORE_S)
             self._has_faults = len(done) < len(ended) or not all(each.result() for each in ended)
         super().release()
+
+    def _wait_for_others(self) -> None:
+        """Raises DockerProblem if another run tests one of the containers, because each run would end the other's faults.
+
+        If the other run was killed, waits until its helpers have ended its faults and are gone.
+        """
+        deadline = time.monotonic() + RESTORE_S
+        with open_engine() as client:
+            for node in self._nodes:
+                while (other := _guard_of(client, node)) is not None:
+                    if is_alive(other.get(OWNER_LABEL, "")):
+                        raise DockerProblem(f"Another run tests {node}: wait until it ends.")
+                    if time.monotonic() > deadline:
+                        raise DockerProblem(f"A killed run has left faults on {node}: run `sunder reap`.")
+                    time.sleep(POLL_S)
 
     def _find(self) -> dict[str, str]:
         """Finds the running containers, and returns their addresses."""
@@ -254,11 +288,15 @@ class ForeignContainers(Containers):
         client = engine()
         self._clients.append(client)
         api = client.api
+        # The engine gives a name to only one container. So only one run can guard a container, even if two start together.
+        name = (
+            f"sunder-guard-{self._ids[node][:12]}" if self._running else f"sunder-{self.run_id}-helper-{node}"
+        )
         made = api.create_container(
             self._image,
             ["infinity"],
             entrypoint=["sleep"],
-            name=f"sunder-{self.run_id}-helper-{len(self._clients)}",
+            name=name,
             labels=labels(self.run_id) | ({GUARDS_LABEL: self._ids[node]} if self._running else {}),
             host_config=api.create_host_config(
                 cap_add=list(HELPER_RIGHTS),
@@ -302,6 +340,16 @@ class ForeignContainers(Containers):
             mode = "rw" if mount["RW"] else "ro"  # a read-only volume may contain the user's own files
             binds.append(f"{mount.get('Name') or mount['Source']}:{place}:{mode}")
         return binds
+
+
+def _guard_of(client: Engine, container: str) -> dict[str, str] | None:
+    """Returns the labels of the helper that guards a container. Returns None if there is none."""
+    try:
+        guarded = client.api.inspect_container(container)["Id"]
+    except docker.errors.NotFound:
+        return None
+    helpers = client.api.containers(all=True, filters={"label": f"{GUARDS_LABEL}={guarded}"})
+    return helpers[0]["Labels"] if helpers else None
 
 
 def _service(node: str, program: Program) -> Service:
