@@ -1,0 +1,156 @@
+"""An exit is a crash unless sunder caused it, or the system expects it at that time and with that text in the log."""
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from sunder.checkers.registry import run_checker
+from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.judging.verdicts import judge
+from sunder.harness.report import results
+from sunder.history.alarms import LEFT_CLUSTER, STARTING_CLUSTER, Exit, Match, Processes
+from sunder.history.history import History
+from sunder.history.journal import MemoryJournal, read_journal
+from sunder.history.op import NEMESIS, Header, Op
+from sunder.history.recorder import Recorder
+
+SECOND = 10**9
+FULL = {"expected": [{"fault": "disk-full", "log": "no space left"}]}
+
+Fault = tuple[int, str, str, dict[str, Any]]
+"""The second, the name and the family of a fault on n1, and its evidence."""
+
+FILLED: list[Fault] = [(2, "fill-disk", "disk-full", {}), (4, "mend-disk", "disk-full", {})]
+RESTARTS: list[Fault] = [
+    (second, "restart", "kill", {"before": {"n1": "dead"}, "after": {"n1": "answers"}}) for second in (10, 20)
+]
+
+
+def ended(second: float, status: int = 2, cause: str = "", node: str = "n1") -> Exit:
+    at_ns = round(second * SECOND)
+    return Exit(node=node, how=f"exit status {status}", running_ns=at_ns - 1, at_ns=at_ns, cause=cause)
+
+
+def logged(second: float, text: str, kind: Any = "crash", origin: str = "") -> Match:
+    at_ns = round(second * SECOND)
+    return Match(1, kind, text, at_ns, (at_ns, at_ns), where=origin, origin=origin, trace=(text, origin))
+
+
+def run(
+    exits: list[Exit],
+    lines: list[Match] | None = None,
+    faults: list[Fault] | None = None,
+    terms: Any = True,
+    **more: Any,
+) -> History:
+    """Returns a history in which each fault takes one second. `lines` are in the log of the first node that exits."""
+    nodes, now = ("n1", "n2"), [0]
+    journal = MemoryJournal(Header(system="db", nodes=nodes, guarantees={"crashes": terms, "logs": True}))
+    recorder = Recorder(journal, lambda: now[0])
+    recorder.complete(recorder.invoke(Op(0, "invoke", "get", "x")).completed("ok", []))
+    for second, f, family, seen in faults or ():
+        now[0] = second * SECOND
+        meta = {"family": family, "heal": f in ("mend-disk", "restart", "resume")}
+        invoked = recorder.invoke(Op(NEMESIS, "invoke", f, None, {"nodes": ["n1"]}, meta=meta))
+        now[0] += SECOND
+        recorder.complete(invoked.completed("ok", {"verified": True, **seen}))
+    recorder.observe("processes", Processes(tuple(exits), more.pop("down", {})))
+    recorder.observe("logs", {"n1": [], "n2": [], exits[0].node if exits else "n1": lines or []}, **more)
+    return read_journal(journal.bytes())
+
+
+def verdicts(history: History) -> tuple[Verdict, Verdict]:
+    return run_checker("crashes", history), run_checker("logs", history)
+
+
+@pytest.mark.parametrize(
+    ("second", "node", "text", "is_expected"),
+    [
+        (3, "n1", "panic: No space left on device", True),
+        (10.5, "n1", "panic: No space left on device", True),
+        (3, "n1", "panic: index out of range", False),
+        (3, "n2", "panic: No space left on device", False),
+        (1, "n1", "panic: No space left on device", False),
+        (7, "n1", "panic: No space left on device", False),
+        (20.5, "n1", "panic: No space left on device", False),
+    ],
+    ids=["during", "next start", "other text", "other node", "before", "after", "later start"],
+)
+def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
+    second: float, node: str, text: str, is_expected: bool
+) -> None:
+    history = run([ended(second, node=node)], [logged(second, text)], FILLED + RESTARTS, FULL)
+    for verdict in verdicts(history):
+        assert verdict.valid is (Valid.VALID if is_expected else Valid.INVALID)
+        assert ("expected under disk-full" in verdict.not_judged) is is_expected
+
+
+def test_the_text_of_an_earlier_process_does_not_explain_an_exit() -> None:
+    history = run([ended(2.5), ended(4.5)], [logged(2.4, "no space left", "expected")], FILLED, FULL)
+    [crash] = verdicts(history)[0].anomalies
+    assert "n1 exited at 4.500 s" in crash.sentence
+
+
+@pytest.mark.parametrize(
+    ("exit", "panics", "valid"),
+    [
+        (ended(3, 137, "sunder sent SIGKILL"), False, Valid.VALID),
+        (ended(3, 1, "sunder sent SIGTERM"), False, Valid.VALID),
+        (ended(3, 139, "sunder sent SIGTERM"), False, Valid.INVALID),
+        (ended(3, 0, LEFT_CLUSTER), False, Valid.VALID),
+        (ended(3, 2, LEFT_CLUSTER), True, Valid.INVALID),
+        (ended(3, 0), False, Valid.INVALID),
+        (ended(3, 137), False, Valid.UNKNOWN),
+    ],
+)
+def test_sunder_explains_only_the_exits_that_it_can_cause(exit: Exit, panics: bool, valid: Valid) -> None:
+    assert verdicts(run([exit], [logged(3, "panic: x")] * panics))[0].valid is valid
+
+
+@pytest.mark.parametrize(
+    ("exit", "stops", "valid"),
+    [
+        (ended(2.5, 137), False, Valid.VALID),
+        (ended(2.5, 0), True, Valid.VALID),
+        (ended(2.5, 0), False, Valid.INVALID),
+        (ended(2.5, 134), True, Valid.INVALID),
+        (ended(20, 0), True, Valid.INVALID),
+        (ended(2.5, 0, node="n2"), True, Valid.INVALID),
+    ],
+)
+def test_a_fault_of_the_user_explains_only_what_its_command_can_do(
+    exit: Exit, stops: bool, valid: Valid
+) -> None:
+    terms = {"stopping_faults": ["own"]} if stops else True
+    assert verdicts(run([exit], [], [(2, "custom", "own", {})], terms))[0].valid is valid
+
+
+def test_a_program_may_exit_until_the_cluster_has_formed_but_a_race_still_counts() -> None:
+    early = [ended(-2, cause=STARTING_CLUSTER)]
+    assert [v.valid for v in verdicts(run(early, [logged(-2, "panic: no peer")]))] == [Valid.VALID] * 2
+    [race] = verdicts(run(early, [logged(-2, "WARNING: DATA RACE", "race")]))[1].anomalies
+    assert race.sentence == "Data race: n1 logged before the run: WARNING: DATA RACE"
+
+
+def test_a_node_that_hangs_and_a_log_that_could_not_be_read_are_open() -> None:
+    found = verdicts(run([], down={"n1": "no answer"}, unread={"n2": "the engine refused"}))
+    assert [[p.obligation for p in v.proofs if not p.is_met] for v in found] == [["node:n1"], ["log:n2"]]
+
+
+def test_a_malformed_observation_proves_nothing() -> None:
+    history = run([msgspec.structs.replace(ended(1), at_ns="soon")], unread=7)
+    assert [v.valid for v in verdicts(history)] == [Valid.UNKNOWN] * 2
+
+
+def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> None:
+    def fingerprints(history: History) -> tuple[str, ...]:
+        unavailable = Verdict(checker="availability", valid=Valid.INVALID)
+        return results.fingerprints(history.header, [*verdicts(history), unavailable])
+
+    first = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
+    other_node = run([ended(7, node="n2")], [logged(7, "panic: no member 51c3", origin="ring.Own")])
+    other_bug = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Add")])
+    assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/db",)
+    assert fingerprints(other_bug) == ("logs/crash/ring.Add/db",)
+    assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).sentence
