@@ -51,7 +51,7 @@ _PATTERNS: dict[Alarm, str] = {
     r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
     r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: ",
 }
-_ALARMS = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
+_ALARMS: dict[Alarm, re.Pattern[str]] = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
 
 _GO_ALARM = re.compile(r"(?:^|\s)(?:panic|fatal error): ")
 """Matches an alarm only if a stack trace follows, because other programs use the same words for ordinary errors."""
@@ -148,7 +148,8 @@ class _Log:
     def _report(self, first: int, unused: int) -> _Report | None:
         """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
         parts = _unwrapped(self._lines[first])
-        kind, text = next(((kind, part) for part in parts if (kind := self._kind(part))), (None, ""))
+        text = next(filter(self._kind, parts), "")
+        kind = self._kind(text)
         if _is_fatal(self._lines[first]):
             kind, text = kind if kind == "assertion" else "crash", parts[0]
         is_python = any(TRACEBACK in part for part in parts) or (kind == "thread" and text.endswith(":"))

@@ -80,7 +80,7 @@ class FakeNode:
     def __init__(self, name: str) -> None:
         self.name = name
         self.endpoint = ("", 0)
-        self.program = SimpleNamespace(start_seconds=5)
+        self.program = SimpleNamespace(after=(), start_seconds=5)
         self.remote = SimpleNamespace(close=lambda: None)
         self.problem: NodeProblem | None = None
         self.noticed = 0
@@ -135,7 +135,7 @@ def fake_world(monkeypatch: pytest.MonkeyPatch) -> NodesWorld:
     monkeypatch.setattr(nodes_world, "observe", _observed)
 
     def program(_name: str, _addresses: object) -> Any:
-        return SimpleNamespace(trees={}, start_seconds=5)
+        return SimpleNamespace(trees={}, after=(), start_seconds=5)
 
     return NodesWorld(("n1", "n2"), cast("Any", program), cast("Any", FakeNodes()), seed=1)
 
@@ -160,7 +160,9 @@ def test_the_log_says_why_a_node_never_became_ready(
         await fake_world.start()
 
     monkeypatch.setattr(FakeNodes, "machine", machine)
-    monkeypatch.setattr(fake_world, "_make_program", lambda *_: SimpleNamespace(trees={}, start_seconds=0.05))
+    monkeypatch.setattr(
+        fake_world, "_make_program", lambda *_: SimpleNamespace(trees={}, after=(), start_seconds=0.05)
+    )
     with pytest.raises(node.NotReady, match=r"n1: port 80 .*; its log says: etcdctl: command not found"):
         fake_world.run(main())
 

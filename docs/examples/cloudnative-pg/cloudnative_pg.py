@@ -10,6 +10,12 @@ class CloudNativePg(sunder.System):
     port = 5432
     promises = {"append": "serializable"}
     last_read_seconds = 60.0
+    # A primary that is cut off fails its liveness probe. If it was replaced, it restarts as a replica.
+    expected_exits = tuple(
+        sunder.ExpectedExit(fault, log, after_seconds=120)
+        for fault in ("cut-machine", "block-api", "partition", "pause")
+        for log in ("failed liveness probe", "old primary")
+    )
 
     def formed(self, cluster):
         return sum(cluster.connect(node).leader() for node in cluster.nodes) == 1

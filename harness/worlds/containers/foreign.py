@@ -186,7 +186,7 @@ class ForeignContainers(Containers):
 
     def _make(self, client: Engine, image: str, service: Service) -> str:
         """Also gives each node a file for the Antithesis SDK, if its files can be changed."""
-        environment = service.options.get("environment") or {}
+        environment: dict[str, str] = service.options.get("environment") or {}
         if service.name not in self._nodes or service.options.get("read_only") or SDK_OUTPUT in environment:
             return super()._make(client, image, service)
         options = {**service.options, "environment": {**environment, SDK_OUTPUT: SDK_FILE}}
