@@ -143,15 +143,18 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
     # A node that refuses all reads may be a standby. But if its clients relied on it, its data matters.
     if refused and (relied := sorted(_used_at_the_end(history) & refused.keys())):
         undecided.append(f"{', '.join(relied)} had served reads, but did not answer them after the heal")
-    differ = f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end"
-    remedy = "if they must agree, promise `converges`, or set `replicas_agree`"
-    not_judged = [
-        f"{differ}; {remedy}" if counts.keys_diverged and not promised(history, Convergence.name) else "",
-        "whether replicas agree about data, because all keys were empty at the end"
-        if no_data and counts.keys
-        else "",
-        *(f"the data of {node}, which did not answer all reads ({error})" for node, error in refused.items()),
-    ]
+    not_judged: list[str] = []
+    if promised(history, Convergence.name):
+        if no_data and counts.keys:
+            not_judged.append("whether replicas agree about data, because all keys were empty at the end")
+        not_judged += [
+            f"the data of {node}, which did not answer all reads ({error})" for node, error in refused.items()
+        ]
+    elif counts.keys_diverged:
+        not_judged.append(
+            f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end; "
+            "if they must agree, promise `converges`, or set `replicas_agree`"
+        )
     return conclude(
         history,
         Convergence(),

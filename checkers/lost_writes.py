@@ -233,8 +233,12 @@ def _final_nodes(history: History) -> set[str]:
     """
     served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
     asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
-    absent: list[Any] = [look.value for look in history.observed("absent") if type(look.value) is dict]
-    return served & asked.union(*absent)
+    absent: list[Any] = [look.value for look in history.observed("absent")]
+    return {
+        node
+        for node in served
+        if node in asked or any(type(each) is dict and node in each for each in absent)
+    }
 
 
 def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -> None:
