@@ -93,6 +93,7 @@ def play(
     """
     monkeypatch.setattr(clusters, "LOOK_S", 0)
     monkeypatch.setattr(clusters, "REST_S", 0)
+    monkeypatch.setattr(sunder.System, "formation_seconds", 0)  # these clients cannot write a marker
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
@@ -326,6 +327,9 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
 
         def read(self, key: str) -> None:
             asked.append(self.node)
+            if key != "ready":
+                asked.pop()
+                raise NameError(key)  # so that no marker is written
             if len(asked) < 5:
                 raise ConnectionError("there is no leader yet")
 
