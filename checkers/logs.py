@@ -118,8 +118,11 @@ def _sorted_out(history: History, node: str, alarms: list[Match]) -> tuple[list[
     windows = expected.windows(history, node) if alarms else []
     for alarm in alarms:
         between_ns = alarm.between_ns or (0, NEVER)
-        # Only the first line counts. The rest of a report may quote anything, such as earlier lines of the log.
-        window = next((w for w in windows if w.overlaps(*between_ns) and w.is_named_in(alarm.text)), None)
+        # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
+        window = next(
+            (w for w in windows if w.overlaps(*between_ns) and w.is_named_in(alarm.text, *alarm.trace[:2])),
+            None,
+        )
         if window is not None:
             excepted.append(f"an alarm of {node}, {window}")
         elif alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _exited_early(history, node):

@@ -30,6 +30,7 @@ TRACE_LINES_MAX = 40
 REPORT_LINES_MAX = 300
 GAP_LINES_MAX = 7
 """A report ends if this many lines in a row are no frames."""
+AFTERMATH_LINES_MAX = 15
 LAST_LINES = 10
 
 TRACEBACK = "Traceback (most recent call last):"
@@ -58,6 +59,10 @@ _GO_ALARM = re.compile(r"(?:^|\s)(?:panic|fatal error): ")
 _GO_PANICKED = re.compile(r"(?:^|\s)(?:panic|runtime\.gopanic)(?:\(.*\))?$")
 """Matches the frame of a panic. It shows a recovered panic, whatever the message above the trace says."""
 _GOROUTINE = re.compile(r"goroutine \d+ .*\[.*\]:$")
+
+_SIGNAL = re.compile(
+    r"^SIG[A-Z]+: |Fatal Python error: Aborted|Segmentation fault|\b(?:got|terminated by|crashed by) signal"
+)
 
 _OF_STORE = re.compile(r"\bends itself: |\bcould not start: ")
 _DISK = re.compile(
@@ -116,7 +121,7 @@ def scan(
             matches.append(log.match(report))
     # Disk errors are left out of this number, because a full disk causes thousands of them.
     left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in ("exception", "disk"))
-    last = [report for each in exits if not each.cause and (report := log.last_before(each.at_ns))]
+    last = [report for each in exits if not each.cause and (report := log.last_before(each))]
     return Findings([*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out)
 
 
@@ -140,10 +145,13 @@ class _Log:
 
     def reports(self) -> Iterator[_Report]:
         end = 0
+        fatal: _Report | None = None
         for number, line in enumerate(self._lines):
             if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
                 end = report.end
-                yield report
+                if fatal is None or not _is_aftermath(report, fatal):
+                    fatal = report if report.kind in ("assertion", "crash", "sanitizer") else fatal
+                    yield report
 
     def _report(self, first: int, unused: int) -> _Report | None:
         """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
@@ -253,10 +261,13 @@ class _Log:
             kind = "traceback" if self._strict else "thread" if is_dead else "exception"
         return _Report(kind, text or lines[0], lines, first, end)
 
-    def last_before(self, at_ns: int) -> _Report | None:
-        """Returns the end of the log at this time. If it ends with a stack trace, returns its exception."""
+    def last_before(self, ended: Exit) -> _Report | None:
+        """Returns the end of the log at an exit. If it ends with a stack trace, returns its exception."""
         times = self._output.times
-        end = next((each.line for each in times if each.earliest_ns >= at_ns), len(self._lines))
+        end = next((each.line for each in times if each.earliest_ns >= ended.at_ns), len(self._lines))
+        if ended.program:  # it was started again, and the other programs went on
+            notice = f"{ended.program} ended with status "
+            end = next((i for i in reversed(range(end)) if self._lines[i].startswith(notice)), end)
         while end and not self._lines[end - 1].strip():
             end -= 1
         for first in range(end - 1, max(0, end - REPORT_LINES_MAX) - 1, -1):
@@ -312,6 +323,12 @@ class _Log:
         # A fault may have changed the node's clock, so use the line's own time only if it is possible.
         is_possible = stamp_ns is not None and earliest_ns <= stamp_ns <= latest_ns
         return stamp_ns if is_possible else latest_ns, (earliest_ns, latest_ns)
+
+
+def _is_aftermath(report: _Report, fatal: _Report) -> bool:
+    """Whether a report only names the signal with which a program ends itself after the alarm `fatal`."""
+    is_near = report.first - fatal.end <= AFTERMATH_LINES_MAX
+    return is_near and bool(_SIGNAL.search(report.text)) and not _SIGNAL.search(fatal.text)
 
 
 def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:

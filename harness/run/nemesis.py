@@ -189,6 +189,11 @@ class FaultNemesis:
             async with self._turn:
                 await self._record_state("now")
 
+    async def idle(self) -> None:
+        """Waits until the observation that is in progress has ended."""
+        async with self._turn:
+            pass
+
     async def _record_state(self, when: When, fault: int | None = None) -> None:
         assert self.recorder is not None
         state = await self.world.cluster_state()

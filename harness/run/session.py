@@ -83,6 +83,8 @@ class Session:
                     for node in self.world.nodes
                 ]
             yield
+            if self.recorder.phase == "final":
+                await self.nemesis.idle()
             self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
         finally:
             for task in sampling:

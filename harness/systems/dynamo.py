@@ -60,7 +60,7 @@ class Dynamo(System):
     expected_exits = tuple(
         ExpectedExit(fault, log)
         for fault in ("fsync", "disk-full")
-        for log in ("the log is broken", "left the log in doubt")
+        for log in ("the log is broken", "left the log in doubt", "cannot recover from the data directory")
     )
     name: ClassVar[str] = BUILT_IN
     sentence: ClassVar[str] = "The built-in Dynamo-style store."

@@ -127,6 +127,11 @@ def test_a_panic_that_a_logger_announces_is_one_alarm() -> None:
     assert (found.kind, found.text, found.where) == ("crash", "no such member", "ring.go:7 in ring.Own")
 
 
+def test_the_signal_after_a_failed_assertion_is_no_second_alarm() -> None:
+    text = "InnoDB: Failing assertion: size > 0\n" + "a hint\n" * 10 + "[ERROR] mysqld got signal 6\n"
+    assert [each.kind for each in scan(text)] == ["assertion"]
+
+
 def test_in_the_log_of_the_store_every_traceback_and_disk_error_is_an_alarm() -> None:
     assert [(each.line, each.kind, each.at_ns, each.where) for each in scan(SIMULATED, strict=True)] == [
         (3, "traceback", 1_500_000_000, "hints.py:200 in _drain"),

@@ -26,6 +26,7 @@ MANAGEMENT = " ".join(
 class Cassandra(sunder.System):
     packages = ("org.apache.cassandra:cassandra-all:5.0.9",)
     port = 9042
+    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
     nemesis_interval_seconds = 20.0  # Cassandra's nodes start slowly
     restart_seconds = 120.0
 

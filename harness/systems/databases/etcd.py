@@ -16,6 +16,12 @@ effect."""
 class Etcd(sunder.System):
     packages = ("etcd-server", "etcd-client")
     port = 2379
+    expected_exits = (
+        sunder.ExpectedExit("disk-full", "No space left on device"),
+        # A new member gives up if another fault keeps it from getting the current list of members.
+        sunder.ExpectedExit("membership", "cannot fetch cluster info"),
+        sunder.ExpectedExit("membership", "member count is unequal"),
+    )
 
     def command(self, node, nodes):
         cluster = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)

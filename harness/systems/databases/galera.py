@@ -38,6 +38,12 @@ done"""
 class Galera(sunder.System):
     packages = ("mariadb-server", "galera-4", "rsync")
     port = 3306
+    # A node that starts gives up if it finds no majority within 30 s, or loses the node whose data it copies.
+    expected_exits = tuple(
+        sunder.ExpectedExit(fault, log, after_seconds=40, any_node=True)
+        for fault in ("kill", "pause", "partition", "membership")
+        for log in ("failed to reach primary view", "backend must be restarted", "Will never receive state")
+    )
     excluded_faults = {
         "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail",
         "power": "if all nodes lose power, an operator must choose the node that starts the cluster",

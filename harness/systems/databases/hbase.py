@@ -67,6 +67,15 @@ class Hbase(sunder.System):
         "org.apache.hbase:hbase-zookeeper:2.6.4-hadoop3",
     )
     port = 16020
+    # A region server stops itself when it learns that the others have given its regions away.
+    expected_exits = (
+        sunder.ExpectedExit("disk-full", "No space left on device"),
+        *(
+            sunder.ExpectedExit(fault, log, after_seconds=60)
+            for fault in ("pause", "throttle", "partition", "network", "clock")
+            for log in ("Session expired", "YouAreDeadException")
+        ),
+    )
     excluded_faults = {
         "power": "this database acknowledges a write as soon as several nodes have it in memory"
     }

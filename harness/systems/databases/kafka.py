@@ -32,6 +32,11 @@ class Kafka(sunder.System):
         "org.slf4j:slf4j-simple:1.7.36",
     )
     port = 9092
+    expected_exits = (
+        sunder.ExpectedExit("disk-full", "No space left on device"),
+        # A broker gives up if it finds no majority of the controllers within a minute of its start.
+        sunder.ExpectedExit("kill", "unable to register with the controller quorum"),
+    )
     excluded_faults = {"power": "this database relies on its replicas, and rarely syncs its disk"}
 
     def command(self, node, nodes):

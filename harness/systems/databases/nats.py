@@ -16,6 +16,7 @@ ONCE = {"allow_reconnect": False, "max_reconnect_attempts": 1, "reconnect_time_w
 class Nats(sunder.System):
     packages = ("nats-server",)
     port = 4222
+    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
     sync_interval = sunder.option(
         "how often NATS syncs its files; needs version 2.10 or later", "2m", "always"
     )

@@ -11,6 +11,7 @@ import sunder
 class Rabbitmq(sunder.System):
     packages = ("rabbitmq-server",)
     port = 5672
+    expected_exits = (sunder.ExpectedExit("disk-full", "enospc"),)
     promises = {"queue": {"delivery": "at-least-once"}}
 
     def command(self, node, nodes):

@@ -20,6 +20,7 @@ return 1"""
 class Redis(sunder.System):
     packages = ("redis-server",)
     port = 6379
+    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
 
     def command(self, node, nodes):
         return "redis-server sentinel.conf --sentinel & exec redis-server redis.conf"

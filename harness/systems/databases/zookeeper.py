@@ -12,6 +12,7 @@ import sunder
 class Zookeeper(sunder.System):
     packages = ("zookeeper",)
     port = 2181
+    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
 
     def command(self, node, nodes):
         server = "-Dzookeeper.skipACL=yes org.apache.zookeeper.server.quorum.QuorumPeerMain"

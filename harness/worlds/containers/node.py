@@ -69,8 +69,16 @@ class ContainerNode(RunningNode):
     def _enter(self) -> list[str]:
         # Mount /sys again, so that it shows the interfaces of this network namespace.
         bash = "mount -t sysfs sysfs /sys; exec bash --noprofile --norc"
-        network = ["nsenter", "--target", str(self.pid), "--net"] if self.has_network else []
-        return [*network, "unshare", "--mount", "bash", "-c", bash]
+        # The process may have exited since the last look. The shell then stays in the helper's empty network.
+        network = f'{{ exec 9</proc/{self.pid}/ns/net; }} 2>/dev/null && exec nsenter --net=/proc/self/fd/9 "$@"; exec "$@"'
+        return [
+            *(["bash", "-c", network, "bash"] if self.has_network else []),
+            "unshare",
+            "--mount",
+            "bash",
+            "-c",
+            bash,
+        ]
 
     async def execute(self, command: Sequence[str]) -> Reply:
         def run(api: Any) -> Reply:
@@ -204,7 +212,7 @@ class ContainerNode(RunningNode):
     async def state(self) -> State:
         seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
         # While the engine waits before it restarts a container, the container counts as running, but has no process.
-        self.has_network = seen["Pid"] != 0
+        self.has_network = seen["Pid"] == self.pid != 0  # `restarted` finds the network of a new process
         return "paused" if seen["Paused"] else "running" if seen["Pid"] else "dead"
 
     async def stays_dead(self) -> bool:

@@ -208,7 +208,14 @@ class RunningNode:
             if is_new:
                 self._begin(launched_ns)
         if (is_new or self.lacks_faults) and self.on_restart is not None:
-            await self.on_restart(self)
+            known = len(self.exits)
+            try:
+                await self.on_restart(self)
+            except NodeProblem:
+                # A program that crashes at its start can take its network with it. That is no error of the harness.
+                await self.notice_exits()
+                if len(self.exits) == known:
+                    raise
 
     async def _launch(self) -> bool:
         """Starts the program. Returns False if there is no new process, because another program had started one."""

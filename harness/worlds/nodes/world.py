@@ -295,7 +295,7 @@ class NodesWorld:
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:
         down = await from_each(self._nodes.values() if recovered else (), _down)
-        async with self._one_fault:  # waits for an observation that is in progress
+        async with self._one_fault:
             unseen = await from_each(self._nodes.values(), _notice_exits)
         down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
         return alarms.Processes(
