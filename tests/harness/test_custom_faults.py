@@ -202,7 +202,7 @@ def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Pat
     result = sunder.run(client=str(client), nodes=1, faults=schedule, time="8s", seed=1)
     ends = [event.complete for event in result.history.nemesis if event.f == "end-custom"]
     dead, ended = (event.value for event in ends[:2] if event is not None)
-    assert (dead["verified"], dead["after"]) == (False, {"n1": "dead"})
+    assert (dead["verified"], dead["after"]) == (False, {"n1": "dead", "unhealed": ["n1"]})
     assert ended["verified"] and ended["before"]["n1"] != ended["after"]["n1"]
     [fault] = [
         span for span in read_faults(result.history, result.history.operations) if span.family == "custom"
