@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 import msgspec
 
 from sunder.checkers.formation import Formed
+from sunder.checkers.guarantees import ExpectedExit
 from sunder.checkers.restore import Marked
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Settings
@@ -61,6 +62,11 @@ class System(Protocol):
     """Obligations that the user has waived for this system, with the reasons. The console and the report list them."""
     last_read_seconds: ClassVar[float] = 10.0
     """The maximum time from the recovery until all keys are readable."""
+
+    expected_exits: ClassVar[tuple[ExpectedExit, ...]] = ()
+    """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
+    logs_only_bugs: ClassVar[bool] = False
+    """Whether every traceback and every disk error in a log is an alarm. Most databases also log harmless ones."""
 
     # Some subclasses compute these attributes from the settings, in `__init__`.
     replicas: int | None = None

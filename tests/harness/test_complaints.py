@@ -1,9 +1,15 @@
 """Errors in the logs of nodes are found and recorded in the history."""
 
+import json
+from collections.abc import Callable
+from pathlib import Path
+
 import pytest
 
-from sunder.harness.run import log_lines, runner
+from sunder.harness.run import alarms, runner
 from sunder.harness.run.configuration import resolve
+from sunder.harness.worlds.world import Output, Written
+from sunder.history.alarms import Match
 
 SIMULATED = """\
 +0.000100 serving: start 1, 0 keys, 0 hints, 0 bytes of torn tail cut, 0 damaged records skipped
@@ -34,85 +40,149 @@ AssertionError: b'a'
 """
 
 
-def test_errors_in_simulated_logs_have_a_line_a_kind_and_a_time() -> None:
-    found, left_out = log_lines.errors_in({"n1": SIMULATED, "n2": "", "n3": "+0.0 serving\n"})
-    assert found == {
-        "n1": [
-            {
-                "line": 3,
-                "kind": "traceback",
-                "text": "KeyError: 'n2'",
-                "where": "hints.py:200 in _drain",
-                "at_ns": 1_500_000_000,
-            },
-            {
-                "line": 8,
-                "kind": "disk",
-                "text": "ends itself: the log is broken: cannot fsync: Input/output error",
-                "at_ns": 2_000_000_000,
-            },
-            {
-                "line": 9,
-                "kind": "disk",
-                "text": "serving: start 2, 7 keys, 0 hints, 0 bytes of torn tail cut, 3 damaged records skipped",
-                "at_ns": 3_000_000_000,
-            },
-        ],
-        "n3": [],
-    }
-    assert left_out == {}
+SAMPLES = Path(__file__).parent / "alarms"
+"""What small programs with one bug each have printed."""
+
+FOUND = {
+    "c-address": ("sanitizer", "read_entry, main"),
+    "c-assert": ("assertion", "main"),
+    "c-leak": ("sanitizer", "main"),
+    "c-thread": ("race", "bump, main"),
+    "c-undefined": ("sanitizer", "a.c:8"),
+    "cpp-terminate": ("crash", ""),
+    "go-fatal": ("crash", "main.main.func1, main.main"),
+    "go-grpc": ("recovered", "main.(*Log).At, main.(*Log).Apply"),
+    "go-http": ("recovered", "main.(*Log).At, main.(*Log).Apply"),
+    "go-nil": ("crash", "main.(*Log).At, main.(*Log).Apply"),
+    "go-panic": ("crash", "main.(*Log).At, main.(*Log).Apply"),
+    "go-race": ("race", "main.main, main.main.func4"),
+    "java-thread": ("thread", "A.apply"),
+    "node-assert": ("assertion", "apply, Object.<anonymous>"),
+    "python-thread": ("thread", "apply"),
+    "rust-backtrace": ("thread", "a.rs:1"),
+    "rust-thread": ("thread", "a.rs:1"),
+}
+
+WRAPPERS: dict[str, Callable[[str], str]] = {
+    "plain": str,
+    "time": lambda line: f"2026-01-02T03:04:05.123Z {line}",
+    "compose": lambda line: f"db-1  | {line}",
+    "syslog": lambda line: f"Jan  2 03:04:05 host db[71]: {line}",
+    "json": lambda line: json.dumps({"log": f"{line}\n", "stream": "stderr"}),
+}
+
+HARMLESS = """\
+2026-01-02 03:04:05,000 [myid:1] - WARN  Exception when following the leader
+java.net.SocketException: Connection reset
+\tat java.base/sun.nio.ch.NioSocketImpl.implRead(NioSocketImpl.java:328)
+\tat org.example.Follower.follow(Follower.java:125)
+JVM arguments: [-XX:+HeapDumpOnOutOfMemoryError, -XX:OnOutOfMemoryError=kill -9 %p, -ea]
+Exception occurred during processing of request from ('10.0.0.1', 4000)
+Traceback (most recent call last):
+  File "/usr/lib/python3.11/socketserver.py", line 834, in write
+    self._sock.sendall(b)
+BrokenPipeError: [Errno 32] Broken pipe
+Exception in thread Thread-9 (serve):
+Traceback (most recent call last):
+  File "/src/server.py", line 8, in serve
+ConnectionResetError: [Errno 104] Connection reset by peer
+{"level":"error","msg":"lost the leader","stacktrace":"main.follow\\n\\t/src/main.go:3"}
+{"level":"info","msg":"stored","value":"panic: assertion failed"}
+FATAL:  terminating connection due to administrator command
+LOG:  server process (PID 71) was terminated by signal 9: Killed
+fatal error: the peer has closed the connection
+health check failed: type assertion failed for the option panic_on_error
+write error: No space left on device
+"""
 
 
-def test_only_the_last_of_several_chained_exceptions_is_reported() -> None:
-    found, _ = log_lines.errors_in({"n1": REAL})
-    assert found["n1"] == [
-        {
-            "line": 2,
-            "kind": "assertion",
-            "text": "AssertionError: b'a'",
-            "where": "api.py:9 in answer",
-            "at_ns": 1_500_000_000,
-        }
+def scan(text: str, *, strict: bool = False) -> list[Match]:
+    return alarms.scan(Output(text), strict=strict).matches
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+@pytest.mark.parametrize("name", FOUND)
+def test_a_report_is_one_alarm_with_the_frames_of_the_program(name: str, wrapper: str) -> None:
+    lines = ["serving", *(SAMPLES / f"{name}.txt").read_text().splitlines(), "serving"]
+    found = scan("\n".join(map(WRAPPERS[wrapper], lines)))
+    assert [(each.kind, each.origin) for each in found] == [FOUND[name]]
+
+
+@pytest.mark.parametrize("wrapper", ["plain", "time", "compose"])
+def test_what_healthy_databases_log_under_faults_is_no_alarm(wrapper: str) -> None:
+    found = scan("\n".join(map(WRAPPERS[wrapper], HARMLESS.splitlines())))
+    assert [(each.line, each.kind) for each in found] == [
+        (2, "exception"),
+        (7, "exception"),
+        (11, "exception"),
     ]
 
 
-def test_crashes_of_other_systems_are_recognised() -> None:
-    said = {
-        "etcd": '{"level":"fatal","ts":"2026-01-02T03:04:05.1Z","msg":"failed to purge"}',
-        "go": "panic: runtime error: index out of range\n\ngoroutine 1 [running]:",
-        "redis": "1:M 02 Jan 2026 03:04:05.123 # === ASSERTION FAILED ===",
-        "kernel": "write error: No space left on device",
-    }
-    found, _ = log_lines.errors_in(said)
-    assert {name: [m["kind"] for m in matches] for name, matches in found.items()} == {
-        "etcd": ["crash"],
-        "go": ["crash"],
-        "redis": ["assertion"],
-        "kernel": ["disk"],
-    }
+def test_a_panic_that_a_logger_announces_is_one_alarm() -> None:
+    trace = "go.uber.org/zap.(*Logger).Panic\n\t/zap/logger.go:2\na.io/db/ring.Own\n\t/db/ring.go:7"
+    announced = json.dumps({"level": "panic", "msg": "no such member", "stacktrace": trace})
+    [found] = scan(
+        f"{announced}\npanic: no such member\n\ngoroutine 1 [running]:\nmain.f()\n\t/db/f.go:1 +0x1"
+    )
+    assert (found.kind, found.text, found.where) == ("crash", "no such member", "ring.go:7 in ring.Own")
+
+
+def test_in_the_log_of_the_store_every_traceback_and_disk_error_is_an_alarm() -> None:
+    assert [(each.line, each.kind, each.at_ns, each.where) for each in scan(SIMULATED, strict=True)] == [
+        (3, "traceback", 1_500_000_000, "hints.py:200 in _drain"),
+        (8, "disk", 2_000_000_000, ""),
+        (9, "disk", 3_000_000_000, ""),
+    ]
+
+
+def test_only_the_last_of_several_chained_exceptions_is_reported() -> None:
+    [found] = scan(REAL)
+    assert (found.line, found.kind, found.text) == (2, "assertion", "AssertionError: b'a'")
+    assert found.where == "api.py:9 in answer"
 
 
 def test_an_incomplete_traceback_ends_at_the_next_start() -> None:
-    found, _ = log_lines.errors_in(
-        {
-            "n1": "+1.0 bug: Traceback (most recent call last):\n+2.0 serving: start 2\n+3.0 bug: AssertionError\n"
-        }
+    text = "+1.0 bug: Traceback (most recent call last):\n+2.0 serving: start 2\n+3.0 bug: AssertionError\n"
+    assert [(each.line, each.kind) for each in scan(text, strict=True)] == [
+        (1, "traceback"),
+        (3, "assertion"),
+    ]
+
+
+def test_only_the_first_alarms_of_each_kind_are_kept() -> None:
+    found = alarms.scan(Output("panic: again\n" * (alarms.MATCHES_MAX + 3) + "WARNING: DATA RACE\n"))
+    assert [each.kind for each in found.matches] == ["crash"] * alarms.MATCHES_MAX + ["race"]
+    assert found.left_out == 3
+
+
+def test_a_line_gets_the_time_of_the_harness_if_the_clock_of_its_node_is_wrong() -> None:
+    output = Output(
+        "1970-01-01T00:00:05Z panic: a\n1970-01-01T00:00:01Z panic: b", [Written(0, 4 * 10**9, 6 * 10**9)]
     )
-    assert [(m["line"], m["kind"]) for m in found["n1"]] == [(1, "traceback"), (3, "assertion")]
+    assert [each.at_ns for each in alarms.scan(output, began_ns=0).matches] == [5 * 10**9, 6 * 10**9]
 
 
-def test_only_the_first_errors_of_a_node_are_kept() -> None:
-    found, left_out = log_lines.errors_in({"n1": "panic: again\n" * (log_lines.MATCHES_MAX + 3)})
-    assert len(found["n1"]) == log_lines.MATCHES_MAX
-    assert left_out == {"n1": 3}
+def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_and_failed() -> None:
+    def line(message: str, kind: str, **fields: bool) -> tuple[str, int, int]:
+        said = {"message": message, "assert_type": kind, "hit": True, "condition": False, **fields}
+        return json.dumps({"antithesis_assert": said}), 1, 2
 
-
-def test_many_disk_errors_do_not_hide_a_failed_assertion() -> None:
-    full = "no space left on device\n" * (log_lines.MATCHES_MAX + 9)
-    found, _ = log_lines.errors_in(
-        {"n1": f"{full}AssertionError: the index names a value that does not exist\n"}
+    failed, sometimes = alarms.assertions(
+        [
+            ('{"antithesis_sdk": {}}', 1, 2),
+            line("declared", "always", hit=False),
+            line("holds", "always", condition=True),
+            line("broken", "always"),
+            line("not reached", "reachability", hit=False, must_hit=False),
+            line("unreachable", "reachability", must_hit=False),
+            line("reachable", "reachability", condition=True),
+            line("rare", "sometimes"),
+            line("common", "sometimes", condition=True),
+            line("common", "sometimes"),
+        ]
     )
-    assert found["n1"][-1]["kind"] == "assertion"
+    assert [each.text for each in failed] == ["not true: broken", "reached: unreachable"]
+    assert sometimes == {"reachable": True, "rare": False, "common": True}
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:

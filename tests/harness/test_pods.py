@@ -230,8 +230,21 @@ def test_a_volume_that_still_hangs_is_not_forgotten(
 
 
 def test_the_volume_of_an_exited_process_proves_nothing(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(FileNotFoundError):
+    with pytest.raises(SystemExit, match="/data cannot be changed"):
         pods.probe("0", "/data")
+    with pytest.raises(SystemExit, match="the container has exited"):
+        pods.freeze("pod", "0", "/data")
+    assert capsys.readouterr().out == ""
+
+
+def test_a_process_that_exits_while_it_is_examined_is_not_found(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def gone(_container: str) -> list[int]:
+        return [0]
+
+    monkeypatch.setattr(pods, "in_container", gone)
+    pods.find("abc")
     assert capsys.readouterr().out == ""
 
 
