@@ -459,6 +459,8 @@ def _healed(history: History, family: str) -> Proof:
             if op.f == f and op.type == "ok" and (not node or node in _nodes(op))
             if f != "end-custom" or family_of(op) == family
         ]
+        if not heals and "safety" in history.phases and "heal" not in history.phases:
+            continue  # a quick replay ends with its clients, so it has no recovery that the fault could spoil
         if not heals:
             return unmet(name, f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed")
         # A second `restore-links` measures nothing, because no impairment is left that it could compare with.

@@ -7,7 +7,7 @@ written before the backup, changed after it, and must have its first value again
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,8 +18,9 @@ from sunder.harness.systems.driver import Node
 from sunder.harness.systems.faults import Fault
 from sunder.harness.systems.markers import FAILURES, Marker, methods, writers
 from sunder.harness.worlds.processes import concurrently
+from sunder.workloads.connection import Definite
 
-MARK_S = 3.0
+MARK_S = 4.0
 """How long a backup or a restore waits for its marker. Another fault may keep all writes from succeeding."""
 
 POLL_S = 0.1
@@ -79,8 +80,7 @@ async def _marked(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
         async with asyncio.timeout(MARK_S):
             for method in methods(cluster):
                 for node in writers(cluster):
-                    with suppress(*FAILURES):
-                        marker = Marker.new(cluster, method)
+                    with suppress(*FAILURES), closing(Marker.new(cluster, method)) as marker:
                         empty = await marker.read(node)
                         await marker.write(node)
                         for _ in range(5):  # reads may be stale
@@ -95,12 +95,13 @@ async def _change(taken: Taken, marker: Marker) -> None:
     """Writes the marker again, until a node shows the change."""
     while True:
         for node in writers(marker.cluster):
-            with suppress(*FAILURES):
+            with suppress(*FAILURES), closing(marker):
+                with suppress(Definite):  # an earlier attempt may have made the same change
+                    await marker.write(node, 2)
+                await asyncio.sleep(POLL_S)
                 if (found := await marker.read(node)) not in (taken.saved, taken.empty):
                     taken.changed = found
                     return
-                await marker.write(node, 2)
-                await asyncio.sleep(POLL_S)
         await asyncio.sleep(POLL_S)
 
 
@@ -121,6 +122,8 @@ async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
     async def marked(taken: Taken) -> Marked:
         while True:
             states = await concurrently(state(taken, node) for node in nodes)
+            if taken.marker is not None:
+                taken.marker.close()
             if taken.marker is None or {*states} - {""} == {"saved"} or clock.time() > end:
                 shown = {node: each for node, each in zip(nodes, states, strict=True) if each}
                 return Marked(taken.marker.key if taken.marker else "", taken.changed is not None, shown)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
@@ -174,9 +174,11 @@ class Formation:
                 # Take new keys for each attempt, because a write without an answer may still take effect.
                 markers = {node.name: Marker.new(self.cluster, method) for node in self.cluster.nodes}
                 try:
-                    empty = await markers[writer].read(writer)
+                    with closing(markers[writer]) as own:
+                        empty = await own.read(writer)
                     for marker in markers.values():
-                        await marker.write(writer)
+                        with closing(marker):
+                            await marker.write(writer)
                     return writer, markers, empty
                 except FAILURES as problem:
                     problems.append(problem)
@@ -197,18 +199,19 @@ class Formation:
         """Reads a marker until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
         clock = asyncio.get_running_loop()
         began, outcome = clock.time(), ""
-        while True:
-            try:
-                if await marker.read(node) != empty:
-                    return "saw"
-                outcome = "missed"
-            except FAILURES as problem:
-                if outcome != "missed":
-                    outcome = "standby" if self._stands_by(node, problem) else str(problem)
-            waited = clock.time() - began
-            if waited > self.system.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
-                return outcome
-            await asyncio.sleep(POLL_S)
+        with closing(marker):
+            while True:
+                try:
+                    if await marker.read(node) != empty:
+                        return "saw"
+                    outcome = "missed"
+                except FAILURES as problem:
+                    if outcome != "missed":
+                        outcome = "standby" if self._stands_by(node, problem) else str(problem)
+                waited = clock.time() - began
+                if waited > self.system.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
+                    return outcome
+                await asyncio.sleep(POLL_S)
 
     def _stands_by(self, node: str, problem: Exception) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""

@@ -7,8 +7,7 @@ checkers of the workload never see their keys.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sunder.checkers.models import MODELS
@@ -74,11 +73,12 @@ def methods(cluster: Cluster) -> Iterator[Method]:
 
 @dataclass(frozen=True)
 class Marker:
-    """One key. Its operations raise one of FAILURES if they fail."""
+    """One key. Its operations raise one of FAILURES if they fail. Call `close` after them."""
 
     cluster: Cluster
     method: Method
     key: str
+    _connections: dict[str, DriverConnection] = field(default_factory=dict[str, DriverConnection])
 
     @classmethod
     def new(cls, cluster: Cluster, method: Method) -> Marker:
@@ -102,17 +102,21 @@ class Marker:
             return value
         return await self._perform(node, self.method.read, 0 if self.method.workload == "watch" else None)
 
+    def close(self) -> None:
+        """Closes the connections. Later operations open new ones."""
+        while self._connections:
+            self._connections.popitem()[1].close()
+
     async def _perform(self, node: str, f: str, value: Any) -> Any:
         cluster, workload = self.cluster, self.method.workload
-        async with aclosing(
-            DriverConnection(
+        if node not in self._connections:
+            self._connections[node] = DriverConnection(
                 cluster.client, lambda _: cluster.node(node), workload=workload, suffix=cluster.system.suffix
             )
-        ) as connection:
-            try:
-                return await connection.perform(f, self.key, value)
-            except UsageProblem as mistake:  # the workload reports it, with one of its own keys
-                raise Indefinite(str(mistake)) from mistake
+        try:
+            return await self._connections[node].perform(f, self.key, value)
+        except UsageProblem as mistake:  # the workload reports it, with one of its own keys
+            raise Indefinite(str(mistake)) from mistake
 
 
 def writers(cluster: Cluster) -> list[str]:
