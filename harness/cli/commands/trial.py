@@ -1,5 +1,6 @@
 """`sunder try`: starts a database of your own, and tries every workload that its client supports."""
 
+import asyncio
 import shlex
 import time
 from contextlib import suppress
@@ -125,9 +126,23 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
             _ok(f"{', '.join(others)} {what}", began)
         began = time.monotonic()
         system.settings = first
-        if not _has_formed(await system.prove_formation(), began, "after the restart, "):
+        if not await _forms_again(system, began):
             return []
     return working
+
+
+async def _forms_again(system: custom.System, began: float) -> bool:
+    """Prints whether the nodes share their data after a restart. An open port does not show that a node works."""
+    formed, had_markers = await system.prove_formation(), bool(system.formation and system.formation.saw)
+    while had_markers and formed.unmarked:
+        if time.monotonic() > began + max(system.restart_seconds, system.last_read_seconds):
+            screen.prose(
+                f"{screen.paint('wrong', 'red')}  after the restart, no write succeeds: {formed.unmarked}"
+            )
+            return False
+        await asyncio.sleep(1)
+        formed = await system.prove_formation()
+    return _has_formed(formed, began, "after the restart, ")
 
 
 def _has_formed(formed: Formed | None, began: float, when: str = "") -> bool:
