@@ -104,6 +104,7 @@ class Availability:
             for node in _silent(final)
             if nodes[node]["ok"]
         ]
+        not_judged += _refused(history)
         evidence = {
             "ok": sum(each["ok"] for each in by_phase.values()),
             "sent": phases["safety"].total(),
@@ -124,6 +125,19 @@ class Availability:
             unmet(self.name, unknown) if unknown else met(self.name, readable),
         ]
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
+
+
+def _refused(history: History) -> list[str]:
+    """Names the nodes through which one kind of operation never succeeded, such as `put` through read-only replicas."""
+    if history.header.world == "sim":
+        return []
+    asked = Counter((op.f, op.node) for op in history.client if op.parent is None and op.node)
+    served = {(op.f, op.node) for op in history.client if op.type == "ok"}
+    nodes: dict[str, list[str]] = {}
+    for (f, node), count in sorted(asked.items()):
+        if count >= ASKED_MIN and (f, node) not in served:
+            nodes.setdefault(f, []).append(str(node))
+    return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
 
 
 def _untested(*, worked: bool, read: bool, ended: bool) -> str:

@@ -20,6 +20,9 @@ NO_PACKETS = (
     "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
 )
 
+UNCONFIRMED = "unconfirmed"
+"""The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
+
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/restore.py)."""
 
@@ -155,8 +158,24 @@ def faults_without_effect(history: History) -> dict[int, str]:
         op.index: why
         for position, op in enumerate(history.nemesis)
         if not op.invoke.meta.get("heal")
-        and (why := _why_no_effect(op, evidence(op), after.get(op.index)) or _bypassed(history, position))
+        and (
+            why := _why_no_effect(op, evidence(op), after.get(op.index))
+            or _bypassed(history, position)
+            or _too_late(history, op)
+        )
     }
+
+
+def _too_late(history: History, fault: Operation) -> str:
+    """Says that a fault was delayed until no client sent operations any more. Only real nodes delay faults much."""
+    end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
+    if history.header.world == "sim" or end is None or not planned.replace(".", "", 1).isdecimal():
+        return ""
+    begun = struck(history, fault) or (fault.index, fault.invoke.time)
+    later = (history.events[index] for index in range(begun[0], end))
+    if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):
+        return ""
+    return "it struck only after the clients had stopped: make the run longer, or the machine less busy"
 
 
 def family_of(fault: Operation) -> str:
@@ -207,6 +226,8 @@ def struck(history: History, fault: Operation) -> tuple[int, int] | None:
 
 def _why_no_effect(op: Operation, proof: dict[str, Any], after: ClusterState | None) -> str:
     """Says why a fault had no effect. Returns an empty string if it had one."""
+    if proof.get("verified") is True and UNCONFIRMED in seen_after(op):
+        return str(seen_after(op)[UNCONFIRMED])
     if proof.get("verified") is True:
         carries = _links_with_traffic(op, after) if op.f == "partition" and after is not None else []
         return f"traffic still passed on {', '.join(carries)}" if carries else ""
@@ -398,7 +419,7 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | N
         look
         for look in _looks_between(history, fault.index, last)
         if look.op.index > fault.end or look.op.meta == {"when": "after", "fault": fault.index}
-        if sign.end is None or look.op.index < sign.end.index or look.op.meta.get("when") == "before"
+        if sign.end is None or look.op.index < sign.end.index or _precedes(look, sign.end)
     ]
     if not looks or sign.is_gone(looks[0].state):
         return None  # observations cannot show this fault
@@ -409,6 +430,14 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | N
         ):
             return look
     return None
+
+
+def _precedes(look: _Look, heal: Operation) -> bool:
+    """Whether an observation came before a heal, although it was recorded later. A heal waits for one in progress."""
+    injected_ns = evidence(heal).get("injected_ns")
+    return look.op.meta.get("when") == "before" or (
+        isinstance(injected_ns, int) and look.op.end_ns < injected_ns
+    )
 
 
 def _is_calm(look: _Look, sign: _Sign) -> bool:

@@ -2,7 +2,8 @@
 
 The best evidence is a marker: before the first fault, the harness writes a new key through one node, and reads it through
 each node (harness/systems/formation.py). Some clients cannot use a new key, such as those of one fixed queue. Then the
-workload's own values must have passed from node to node.
+workload's own values must have passed from node to node. At the end of the run, the harness writes markers again, because
+a node may accept connections but serve nothing after a fault.
 """
 
 from collections import Counter
@@ -15,12 +16,17 @@ import msgspec
 from sunder.checkers.verdict import Proof, Verdict, conclude, met, unmet
 from sunder.history.history import History, Operation
 
+ONLY_OPEN = "so it is only known that all nodes accepted connections"
+
+UNSHARED_MIN = 4
+"""Replaces VALUES_MIN if no value at all has passed from one node to another."""
+
 VALUES_MIN = 20
 """A node that has returned this many values, but none that came through another node, is not part of the cluster."""
 
 
 class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the harness saw before the first fault. It is the value of the observation `formation`."""
+    """What the harness saw before the first fault, or at the end of the run. It is the value of the observation `formation`."""
 
     writer: str = ""
     """The node through which the markers were written. Empty if none could be written."""
@@ -36,9 +42,18 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """How long the harness waited."""
     unmarked: str = ""
     """Why no marker could be written."""
+    read_only: dict[str, str] = {}
+    """The nodes that returned their marker, but did not accept a write, each with its error."""
+    unreached: tuple[str, ...] = ()
+    """The nodes to which no client connected, although a client was opened for each of them."""
 
     def problem(self) -> str:
         """Says why the cluster has not formed. Returns "" if nothing shows this."""
+        if self.unreached:
+            return (
+                f"the client never connects to {', '.join(self.unreached)}, so it tests other nodes or another database. "
+                "Let `open` connect to `node.address`"
+            )
         if self.missed:
             return (
                 f"the cluster never formed: a write through {self.writer} was not seen through {', '.join(self.missed)} "
@@ -51,6 +66,23 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
             )
         return ""
 
+    def decline(self, before: "Formed") -> str:
+        """Says what the nodes no longer do, although they did it `before` the faults. Returns "" if there is nothing.
+
+        A failover exchanges the roles of nodes, so only the numbers of standbys and of read-only nodes are compared.
+        """
+        if not self.saw:
+            return f"no node accepted a write ({self.unmarked})"
+        if self.missed:
+            return f"a write through {self.writer} was not seen through {', '.join(self.missed)}"
+        if self.silent:
+            return f"{', '.join(self.silent)} answered no read ({next(iter(self.silent.values()))})"
+        if len(self.standbys) > len(before.standbys):
+            return f"{', '.join(self.standbys)} refused all reads"
+        if self.read_only and not (before.read_only or before.standbys):
+            return f"{', '.join(self.read_only)} refused all writes ({next(iter(self.read_only.values()))})"
+        return ""
+
     def summary(self) -> str:
         refusing = f"; {', '.join(self.standbys)} served no reads" if self.standbys else ""
         return f"a write through {self.writer} was seen through {', '.join(self.saw)}{refusing}"
@@ -60,7 +92,18 @@ class Formation:
     name = "formation"
 
     def check(self, history: History) -> Verdict:
-        return conclude(history, self, proofs=[_proof(history)])
+        proof = _proof(history)
+        weak = "whether the nodes form one cluster, because the client cannot write a key of sunder's choice"
+        return conclude(history, self, proofs=[proof], not_judged=[weak] * proof.text.endswith(ONLY_OPEN))
+
+
+def serving(history: History) -> tuple[str, ...]:
+    """Returns all nodes if each of them served reads before the first fault. Otherwise, returns none."""
+    for op in history.observed(Formation.name)[:1]:
+        with suppress(msgspec.ValidationError):
+            if {*msgspec.convert(op.value, Formed).saw} == {*history.header.nodes}:
+                return history.header.nodes
+    return ()
 
 
 def _proof(history: History) -> Proof:
@@ -68,13 +111,17 @@ def _proof(history: History) -> Proof:
     if len(history.header.nodes) == 1:
         return met(name, "the database has only one node")
     try:
-        [formed, *_] = [msgspec.convert(op.value, Formed) for op in history.observed(name)]
+        [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.observed(name)]
     except (ValueError, msgspec.ValidationError):
         return unmet(name, "the history does not show whether the cluster had formed")
     if problem := formed.problem():
         return unmet(name, problem)
+    if formed.saw and later and (decline := later[-1].decline(formed)):
+        return unmet(
+            name, f"the cluster did not form again after the faults: {decline}. Read the nodes' logs"
+        )
     if formed.saw:
-        return met(name, formed.summary())
+        return met(name, formed.summary() + "; this held again at the end" * bool(later))
     linked, alone = _by_workload(history)
     weaker = f"no marker could be written ({formed.unmarked})"
     if alone:
@@ -85,7 +132,7 @@ def _proof(history: History) -> Proof:
         )
     if linked:
         return met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
-    return met(name, f"{weaker}, so it is only known that all nodes accepted connections")
+    return met(name, f"{weaker}, {ONLY_OPEN}")
 
 
 def _by_workload(history: History) -> tuple[list[str], list[str]]:
@@ -107,10 +154,11 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
             elif is_read:
                 linked |= {origin, str(op.node)}
     written = Counter(origins.values())
+    enough = VALUES_MIN if linked else UNSHARED_MIN
     alone = [
         node
         for node in sorted(own.keys() - linked)
-        if own[node] >= VALUES_MIN and written.total() - written[node] >= VALUES_MIN
+        if own[node] >= enough and written.total() - written[node] >= enough
     ]
     return sorted(linked), alone
 

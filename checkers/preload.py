@@ -6,6 +6,7 @@ node how many were intact, and which were not.
 
 import msgspec
 
+from sunder.checkers.formation import serving
 from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, met, unmet
 from sunder.history.history import History, Operation
 
@@ -44,8 +45,12 @@ class Preload:
             if keys
         ]
         complete = [str(op.node) for op, read in reads if read.asked and not read.unread]
-        # A node that answers no read at all is down or a standby. One that answers only some may hide damage.
-        partial = [(op, read) for op, read in reads if read.unread and (read.intact or not complete)]
+        # A node that answers no read at all may be a standby. Any other node that refuses reads may hide damage.
+        partial = [
+            (op, read)
+            for op, read in reads
+            if read.unread and (read.intact or not complete or op.node in serving(history))
+        ]
         if partial:
             op, read = partial[0]
             why = f"{read.unread} of {read.asked} preloaded values could not be read through {op.node}: {read.error}"

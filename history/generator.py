@@ -222,6 +222,27 @@ def any_of(*gens: Generator) -> Generator:
     return _AnyOf(gens)
 
 
+class _AsLongAs(msgspec.Struct, frozen=True):
+    lead: Generator
+    gen: Generator
+
+    def op(self, ctx: Context) -> Step | None:
+        if (step := self.lead.op(ctx)) is None:
+            return None
+        ask, lead = step
+        if not isinstance(ask, Pending) or (other := self.gen.op(ctx)) is None:
+            return ask, _AsLongAs(lead, self.gen)
+        own, gen = other
+        if isinstance(own, Pending):
+            own = Pending(min(ask.until, own.until), ask.steady and own.steady)
+        return own, _AsLongAs(lead, gen)
+
+
+def as_long_as(lead: Generator, gen: Generator) -> Generator:
+    """Runs both generators concurrently, until `lead` has finished."""
+    return _AsLongAs(lead, gen)
+
+
 class _WithoutFaults(msgspec.Struct, frozen=True):
     gen: Generator
 

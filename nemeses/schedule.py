@@ -274,6 +274,8 @@ class _Script(msgspec.Struct, frozen=True):
     all later events."""
     unhurried: bool = False
     """Whether the schedule's time stands still while nodes restart, if more nodes are taken away next."""
+    lateness_max: int = NEVER
+    """If an event is later than this many nanoseconds, all later events are delayed by the rest."""
     lag: int = 0
     """How far the run is behind the schedule, in nanoseconds."""
     restarting_since: int = -1
@@ -302,10 +304,12 @@ class _Script(msgspec.Struct, frozen=True):
         if chosen >= 0:
             head = self.heads[chosen]
             heads = (*self.heads[:chosen], head + 1, *self.heads[chosen + 1 :])
-            lag = max(self.lag, ctx.time - best[0]) if self.ordered else self.lag
+            lag = max(self.lag, ctx.time - best[0] - (0 if self.ordered else self.lateness_max))
             event = self.queues[chosen][head]
             since = ctx.time if self.unhurried and event.is_restart else self.restarting_since
-            rest = _Script(self.queues, heads, self.end, self.ordered, self.unhurried, lag, since)
+            rest = _Script(
+                self.queues, heads, self.end, self.ordered, self.unhurried, self.lateness_max, lag, since
+            )
             return event.ask, rest
         if left:
             return (Pending(until + self.lag, steady) if until < NEVER else PENDING), self
@@ -318,7 +322,7 @@ class _Script(msgspec.Struct, frozen=True):
         )
 
 
-def scripted(schedule: Schedule, *, unhurried: bool = False) -> Generator:
+def scripted(schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: int = NEVER) -> Generator:
     """Runs each operation of a schedule at its time, on its thread.
 
     If the thread is still busy, the operation starts late. Normally, this delays only the later operations of the
@@ -327,6 +331,8 @@ def scripted(schedule: Schedule, *, unhurried: bool = False) -> Generator:
 
     If `unhurried`, and the next fault after a restart takes nodes away too, the restart delays all later events by the
     time that it takes. So a database that starts slowly also gets the planned time between two such faults.
+
+    If an event starts more than `lateness_max_ns` late, the rest of this time delays all later events, and the end.
     """
     queues = [queue for _, queue in sorted(schedule.threads().items())]
     positions = {event.order: (q, i) for q, queue in enumerate(queues) for i, event in enumerate(queue)}
@@ -345,6 +351,7 @@ def scripted(schedule: Schedule, *, unhurried: bool = False) -> Generator:
         schedule.end,
         any(event.after for event in schedule.events),
         unhurried,
+        lateness_max_ns,
     )
 
 

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.settings import REPEATABLE, Settings
 from sunder.harness.run.interpreter import Interpreter
 from sunder.harness.run.plans import faults_of
 from sunder.harness.run.session import Session
-from sunder.history.generator import Generator, any_of, time_limit, without_faults
+from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
 from sunder.history.op import LEFT_OUT, NEMESIS, Op
 from sunder.nemeses.fault import Harm
 from sunder.nemeses.plan import continued
@@ -17,6 +17,9 @@ GRACE_NS = 5_000_000_000
 
 LATE_NS = 10_000_000_000
 """How long delayed faults can still be injected after the clients have stopped."""
+
+LATENESS_NS_MAX = 750_000_000
+"""How late a fault of the user's schedule may be before it delays the later ones. Each injection takes a moment."""
 
 
 def late_ns(settings: Settings) -> int:
@@ -108,6 +111,12 @@ class Load:
         if test.schedule is not None:
             return scripted(test.schedule)
         clients = session.system.generator(test.workload, test.load, session.nemesis.active_families)
+        if test.settings.faults is not None and test.settings.world not in REPEATABLE:
+            # Real nodes may delay the faults of a user's schedule. Then each fault still gets most of its planned time,
+            # and the clients continue for as long, because a fault without clients tests little.
+            schedule = Schedule(concurrency=test.settings.concurrency, faults=test.faults, end=self._time_ns)
+            faults = scripted(schedule, lateness_max_ns=LATENESS_NS_MAX)
+            return time_limit(self._time_ns + LATE_NS, as_long_as(faults, clients))
         return any_of(
             time_limit(self._time_ns, clients),
             time_limit(self._time_ns + late_ns(test.settings), self._faults(self._planned)),

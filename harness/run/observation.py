@@ -36,6 +36,14 @@ def record_formation(session: Session) -> None:
         session.recorder.observe("formation", msgspec.to_builtins(session.system.formation))
 
 
+async def record_formation_again(session: Session) -> None:
+    """Records whether the nodes still form a cluster. A node that is down already leaves its own obligation open."""
+    if session.system.formation is None or await session.world.absent():
+        return
+    if (formed := await session.system.formation_again()) is not None:
+        session.recorder.observe("formation", msgspec.to_builtins(formed))
+
+
 class Observation:
     """Records each node's hints and digests, and the state of all nodes and links. Also reports the progress.
 

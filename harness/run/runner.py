@@ -11,7 +11,7 @@ from time import perf_counter
 from sunder.harness.config.settings import Settings
 from sunder.harness.run.final_reads import read_final_state, read_restored_markers
 from sunder.harness.run.load import Load
-from sunder.harness.run.observation import Observation, record_formation
+from sunder.harness.run.observation import Observation, record_formation, record_formation_again
 from sunder.harness.run.outcomes import judged
 from sunder.harness.run.plans import plan
 from sunder.harness.run.preload import preload, read_preloaded
@@ -77,3 +77,4 @@ async def live(session: Session) -> None:
             await read_final_state(part, new_key)
         await read_restored_markers(session)
         await read_preloaded(session)
+        await record_formation_again(session)

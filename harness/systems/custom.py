@@ -750,6 +750,11 @@ class System(system.System):
             ) from None
         self.formation = await formation.prove()
 
+    async def formation_again(self) -> Formed | None:
+        if self._formation is None or self.formation is None or not self.formation.saw:
+            return None
+        return None if self.formation.problem() else await self._formation.prove_again(self.formation)
+
     async def prove_formation(self) -> Formed:
         """Tests again whether the nodes share their data."""
         assert self._formation is not None, "the nodes are running"

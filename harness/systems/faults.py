@@ -26,6 +26,9 @@ from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS, Evidence
 
 POLL_S = 0.1
 
+OBSERVATIONS_MAX = 3
+"""How often to repeat `observe` before a fault, while its value changes."""
+
 
 class Fault:
     """A fault of your own. Write `inject`, and if the fault lasts, `heal`.
@@ -113,7 +116,7 @@ async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[
     for node in nodes:
         command = command_that_heals(fault.family, node) or ""
         await cluster.running(node.name).keep_command(fault.family, command)
-    before, unseen = await calls.of("observe")
+    before, unseen = await _steady(calls)
     returned, errors = await calls.of("inject")
     injected_ns, mechanism = now_ns(), f"`inject` of {kind.__name__}"
     deadline = time.monotonic() + kind.effect_seconds
@@ -138,6 +141,18 @@ async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[
             seen = after | errors | ({"problem": doubts[0]} if doubts else {})
             return Evidence(not doubts, mechanism, injected_ns, now_ns(), before, seen)
         await asyncio.sleep(POLL_S)
+
+
+async def _steady(calls: _Calls) -> tuple[dict[str, object], dict[str, object]]:
+    """Calls `observe` until two answers in a row are equal. A value that keeps changing on its own proves no fault."""
+    last, errors = await calls.of("observe")
+    moving: list[str] = []
+    for _ in range(OBSERVATIONS_MAX if last else 0):
+        await asyncio.sleep(POLL_S / 5)
+        earlier, (last, errors) = last, await calls.of("observe")
+        if not (moving := [name for name in last if last[name] != earlier.get(name, last[name])]):
+            break
+    return last, errors | dict.fromkeys(moving, "its value changes without the fault, so it proves nothing")
 
 
 async def _end(fault: EndCustom, calls: _Calls, now_ns: Callable[[], int]) -> Evidence:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from sunder.checkers.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.config.settings import UsageProblem
+from sunder.harness.systems import connections
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import DriverConnection, describe
 from sunder.harness.systems.markers import FAILURES, Marker, Method, methods, writers
@@ -70,6 +71,7 @@ class Formation:
 
         Raises NodeProblem if `set_up` fails.
         """
+        connections.watch()
         with explained(self.system.name, lambda: self.problem.removeprefix("; ")):
             await self._set_up()
         await self._first_read()
@@ -158,8 +160,31 @@ class Formation:
             seen = {writer: "saw", **dict(zip(others, answers, strict=True))}
             saw, missed, standbys = (tuple(n for n in markers if seen[n] == each) for each in OUTCOMES)
             silent = {node: error for node, error in seen.items() if error not in OUTCOMES}
-            return Formed(writer, saw, missed, standbys, silent, round(clock.time() - began, 1))
+            seconds = round(clock.time() - began, 1)
+            refusals = await concurrently(self._refusal(method, node) for node in saw if node != writer)
+            read_only = {node: error for node, error in refusals if error}
+            return Formed(writer, saw, missed, standbys, silent, seconds, "", read_only, self._unreached())
         return Formed(unmarked=why)
+
+    async def prove_again(self, before: Formed) -> Formed:
+        """Like `prove`, but repeats it for a while if the nodes do less than they did `before` the faults."""
+        clock = asyncio.get_running_loop()
+        end = clock.time() + self.system.formation_seconds
+        while (formed := await self.prove()).decline(before) and clock.time() < end:
+            await asyncio.sleep(5 * POLL_S)
+        return formed
+
+    async def _refusal(self, method: Method, node: str) -> tuple[str, str]:
+        """Returns the node, and why it does not accept a write. The reason is empty if it does."""
+        try:
+            with closing(Marker.new(self.cluster, method)) as marker:
+                await marker.write(node)
+        except FAILURES as problem:
+            return node, str(problem)
+        return node, ""
+
+    def _unreached(self) -> tuple[str, ...]:
+        return () if self.system.settings.service else connections.unreached(self.cluster.nodes)
 
     async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
         """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.

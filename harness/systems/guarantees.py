@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from sunder.checkers.faults import BACKUP
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
     HAVE_CONSISTENCY,
@@ -106,10 +107,16 @@ def problem_of_exits(system: System) -> str:
 
 
 def needs_short_lived_keys(system: System) -> bool:
-    """Whether lost writes of registers are judged by the final reads, which show only the last write of each key."""
+    """Whether the final reads must show lost writes of registers, although they show only the last write of each key.
+
+    This includes runs with backups, because clients overwrite the keys that a restore has lost.
+    """
     if {*system.settings.workload.split(",")}.isdisjoint(REGISTERS):
         return False
-    return "lost_writes" in (*of(system), *(system.settings.checkers or ()))
+    return BACKUP in system.settings.families or "lost_writes" in (
+        *of(system),
+        *(system.settings.checkers or ()),
+    )
 
 
 def _convergence(system: System, *, promised: bool, seconds_max: float | None = None) -> dict[str, Any]:
@@ -197,6 +204,8 @@ def _terms(system: System, checker: str) -> Any:
             f'add `promises = {{"{system.settings.workload}": LEVEL}}` to a class derived from sunder.System'
         )
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
+    if checker == "counter" and isinstance(terms, dict) and terms.get("consistency") == "eventual":
+        terms = {"reads": "final", **terms}  # any earlier read may miss acknowledged additions
     try:
         return msgspec.to_builtins(msgspec.convert(terms, TERMS[checker]))
     except msgspec.ValidationError:

@@ -9,6 +9,7 @@ from functools import partial
 from shlex import quote
 from typing import Any, Literal
 
+from sunder.checkers.faults import UNCONFIRMED
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import Node, describe
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -37,6 +38,8 @@ class Members:
         self._stages: dict[str, Stage] = {}
         """The nodes whose last change is not complete. Nodes without an entry are members."""
         self._changes = 0
+        self._is_confirmed = False
+        """Whether the database has listed its members."""
 
     async def inject(self, fault: RingFault) -> Evidence:
         """Makes a membership change. It is verified if the database accepts it, and if a joining node serves clients."""
@@ -52,6 +55,10 @@ class Members:
         mechanism, after = f"`leave` and `join` of {type(self._system).__name__}", self._shown()
         if problems:
             after["refused" if after == before else "failed"] = "; ".join(problems)
+        elif not self._is_confirmed and not isinstance(fault, SettleRing):
+            after[UNCONFIRMED] = (
+                "the database did not confirm the change: add a method `members` to its class"
+            )
         return Evidence(not problems, mechanism, injected_ns, self._world.now_ns(), before, after)
 
     def _changes_of(self, fault: RingFault) -> list[Coroutine[Any, Any, None]]:
@@ -147,6 +154,7 @@ class Members:
     async def _confirm(self, cluster: Cluster, node: Node, *, is_member: bool) -> None:
         """Raises ValueError if the database's list of members contradicts `is_member`."""
         members = await cluster.call(self._system.members)
+        self._is_confirmed |= members is not None
         if members is not None and is_member != bool({node.name, node.address} & {*members}):
             raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
 

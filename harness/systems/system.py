@@ -169,6 +169,10 @@ class System(Protocol):
         """Prepares the cluster, for example by creating tables. All nodes already accept requests. Raises NodeProblem
         if this fails."""
 
+    async def formation_again(self) -> Formed | None:
+        """Repeats the proof in `formation`. Returns None if there was none."""
+        return None
+
     async def recovered(self) -> bool:
         """Returns whether the cluster serves clients again. Called after all faults have ended."""
         return True

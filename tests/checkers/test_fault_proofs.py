@@ -9,6 +9,7 @@ import pytest
 from sunder.checkers.faults import HEAL_OF, Faults
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
+from sunder.history.text import parse
 from sunder.nemeses.fault import Harm, tag_of
 
 Step = tuple[str, Any, Any]
@@ -137,3 +138,39 @@ STILL_SLOW = did("restore-links", verified=False, fired=9), did("restore-links")
 )  # fmt: skip
 def test_a_heal_must_end_its_fault(family: str, steps: tuple[Step, ...], text: str | None) -> None:
     assert open_ones(family, *steps).get(f"heal:{family}") == text
+
+
+def timed(text: str, **config: Any) -> str:
+    """Returns why a pause of n1 is not proved. The events are 1 ms apart."""
+    header = Header(world="docker", families=("pause",), config=config)
+    return Faults().check(parse(text, header)).reason
+
+
+PAUSE = """
+    nemesis invoke pause {"nodes":["n1"]} family=pause
+    nemesis ok     pause {"verified":true}
+    probe invoke cluster-state when=now
+    probe ok     cluster-state {"processes":{"n1":"paused"}}
+    CLIENT
+    nemesis invoke resume {"nodes":["n1"]} family=pause heal=true
+    probe invoke cluster-state when=now
+    probe ok     cluster-state STATE
+    nemesis ok     resume {"verified":true,"injected_ns":99000000}
+    nemesis info phase heal
+"""
+
+
+def test_an_observation_for_which_the_heal_waited_can_show_an_early_end() -> None:
+    assert "n1 ran again" in timed(PAUSE.replace("CLIENT", "").replace("STATE", "{}"))
+
+
+def test_a_fault_that_strikes_after_the_clients_have_stopped_does_not_count() -> None:
+    paused = PAUSE.replace("STATE", '{"processes":{"n1":"paused"}}')
+    assert "only after the clients had stopped" in timed(paused.replace("CLIENT", ""), time="0s")
+    assert not timed(paused.replace("CLIENT", "0 invoke get key=x"), time="0s")
+    assert not timed(paused.replace("CLIENT", ""), time="1s")
+
+
+def test_a_change_of_members_needs_the_word_of_the_database() -> None:
+    left = did("leave", {"node": "n1"}, after={"unconfirmed": "add a method `members`"})
+    assert "add a method `members`" in open_ones("membership", left, did("settle-ring"))["fault:membership"]

@@ -18,6 +18,8 @@ SABOTAGES = {
 }
 """Shell commands that run on every node, and keep sunder's faults or heals from working."""
 
+ADDRESSES = {}
+
 
 class Refused(Exception):
     """The database has refused a write."""
@@ -57,6 +59,13 @@ class WithSiblings(Connection):
 
     def write(self, key, value, context):
         self.ask("put", key, value, context or [])
+
+
+class IgnoresItsNode:
+    """Connects to n1, whichever node it is opened for."""
+
+    def open(self, node):
+        super().open(node._replace(address=ADDRESSES["n1"]))
 
 
 class StaleReads:
@@ -99,6 +108,7 @@ class Database(sunder.System):
     replicas_agree = True
 
     def command(self, node, nodes):
+        ADDRESSES[node.name] = node.address
         return f"python3 server.py {nodes[0].address} {node.address} {self.data} {self.defect}"
 
     def files(self, node, nodes):

@@ -21,6 +21,10 @@ class Misses(ReadOnly):
     inject = "touch /tmp/readonly"
 
 
+class ObservesNoise(Misses):
+    observe = "date +%N"
+
+
 class NeverHeals(ReadOnly):
     heal = "rm -f /tmp/readonly"
 

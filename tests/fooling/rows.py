@@ -94,12 +94,18 @@ VARIANTS = {
     "catches-up-slowly": Variant("invalid", "convergence", (ARM, CUT), {"level": ("eventual",)}),
     "drops-siblings": Variant("invalid", "lost_writes", needs={"level": ("siblings",)}),
     "keeps-siblings": Variant("invalid", "siblings", needs={"level": ("siblings",)}),
+    "returns-as-zombie": Variant("unknown", "formation", (KILL,)),
+    "returns-read-only": Variant("unknown", "formation", (KILL,)),
     "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
     "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 2.5s"),
     "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
     "restore-fails": Variant("invalid", "restore", needs=BACKUP),
     # The test does not do what it says
     "restore-does-nothing": Variant("unknown", "restore", needs=BACKUP),
+    "client-ignores-its-node": Variant("unknown", "formation", needs=ANYWHERE, client="IgnoresItsNode"),
+    "observe-changes-anyway": Variant(
+        "unknown", "fault:observes-noise", ("at: 3.5s, fault: observes-noise, nodes: n1, for: 1s",)
+    ),
     "property-raises": Variant("unknown", "property:marker", client="WithBrokenProperty"),
     "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, CUT)),
     "rules-vanish": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),

@@ -79,6 +79,10 @@ class Node:
         os.fsync(self.file.fileno())
 
     async def answer(self, what: str, *rest):
+        if RESTARTED and what in ("get", "own", "put") and DEFECT == "returns-as-zombie":
+            raise ConnectionError
+        if RESTARTED and what == "put" and DEFECT == "returns-read-only":
+            return "refused"
         if what == "leads":
             return ME == PRIMARY
         if what == "generation":

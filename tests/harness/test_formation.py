@@ -110,8 +110,15 @@ def test_without_a_marker_messages_must_pass_from_node_to_node(step: int, reason
     for message in range(60):
         for f, node in (("enqueue", NODES[message % 3]), ("dequeue", NODES[(message + step) % 3])):
             events += [Op(0, kind, f, "queue", message, node=node) for kind in ("invoke", "ok")]
-    found = Formation().check(History(Header(nodes=NODES), events)).reason
-    assert found.startswith(reason) and bool(found) == bool(reason)
+    for length in (len(events), 2 + 4 * 15):
+        found = Formation().check(History(Header(nodes=NODES), events[:length])).reason
+        assert found.startswith(reason) and bool(found) == bool(reason)
+
+
+def test_after_a_failover_other_nodes_may_refuse_requests_but_not_more_of_them() -> None:
+    before = Formed("n1", ("n1", "n2"), standbys=("n3",), read_only={"n2": "replica"})
+    assert not Formed("n3", ("n2", "n3"), standbys=("n1",), read_only={"n2": "replica"}).decline(before)
+    assert Formed("n3", ("n3",), standbys=("n1", "n2")).decline(before) == "n1, n2 refused all reads"
 
 
 SERVER = """

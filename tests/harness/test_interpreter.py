@@ -29,6 +29,7 @@ from sunder.history.generator import (
     Context,
     Generator,
     any_of,
+    as_long_as,
     draws,
     fn,
     stagger,
@@ -655,6 +656,30 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
     schedule = Schedule(concurrency=2, faults=(*planned[:2], cut))
     Scene(at_once, world=Starting()).run(scripted(schedule, unhurried=unhurried))
     assert struck == [1, 2, 13]
+
+
+def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
+    class Starting(VirtualWorld):
+        async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+            struck.append(self.now_ns() // SECOND)
+            await self.sleep(10 * SECOND * (len(struck) == 1))
+            return Evidence(True, "", 0, 0)
+
+    struck: list[int] = []
+    times = (1 * SECOND, 3 * SECOND, 6 * SECOND)
+    faults = (Restart(("n1",)), Kill(("n1",)), Restart(("n1",)))
+    planned = tuple(
+        TimedFault(time, fault, i) for i, (time, fault) in enumerate(zip(times, faults, strict=True))
+    )
+    script = scripted(Schedule(concurrency=2, faults=planned, end=8 * SECOND), lateness_max_ns=SECOND)
+
+    def read(context: Context, _: int) -> Ask:
+        asked.append(context.time // SECOND)
+        return Ask("get", "x")
+
+    asked: list[int] = []
+    Scene(at_once, world=Starting()).run(as_long_as(script, stagger(SECOND // 10, fn("read", read))))
+    assert (struck, max(asked)) == ([1, 11, 13], 14)
 
 
 def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause() -> None:

@@ -60,7 +60,7 @@ class Galera(sunder.System):
 
     def files(self, node, nodes):
         members = ",".join(each.address for each in nodes)
-        own = f"datadir={self.data}\nwsrep_node_address={node.address}\nwsrep_cluster_address=gcomm://{members}\n"
+        own = f"datadir={self.data}\nwsrep_node_address={node.address}\nwsrep_node_incoming_address={node.address}:{node.port}\nwsrep_cluster_address=gcomm://{members}\n"
         return {"galera.cnf": SETTINGS + own}
 
     def leave(self, cluster, node):
@@ -68,6 +68,10 @@ class Galera(sunder.System):
 
     def join(self, cluster, node):
         """A node with an empty disk copies the data of another one when it starts."""
+
+    def members(self, cluster):
+        [[_, addresses]] = cluster.connect().ask("SHOW STATUS LIKE 'wsrep_incoming_addresses'")
+        return [each.rpartition(":")[0] for each in addresses.split(",")]
 
     def formed(self, cluster):
         [[_, size], _, [_, status]] = cluster.connect().ask("SHOW STATUS LIKE 'wsrep_cluster_s%'")
