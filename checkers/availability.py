@@ -88,8 +88,11 @@ class Availability:
         absent = {node: reason for look in history.observed("absent") for node, reason in look.value.items()}
         # Leave out nodes whose process has exited, because the checker `crashes` judges them.
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
+        late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
-        little = untested or _too_little(by_phase, during, after, faults=bool(windows))
+        little = (
+            untested or _too_little(by_phase, during, after, faults=bool(windows)) or _unread(history, served)
+        )
         unknown = untested or "".join(
             f"{', '.join(late)} did not serve clients again after the last fault ({reason})"
             for reason in [*late.values()][:1]
@@ -102,7 +105,7 @@ class Availability:
         not_judged += [
             f"the data of {node}, which answered clients before, but none of the final reads"
             for node in _silent(final)
-            if nodes[node]["ok"]
+            if nodes[node]["ok"] and node not in late
         ]
         not_judged += _refused(history)
         evidence = {

@@ -120,8 +120,7 @@ def _proof(history: History) -> Proof:
         return unmet(
             name, f"the cluster did not form again after the faults: {decline}. Read the nodes' logs"
         )
-    if formed.saw:
-        return met(name, formed.summary() + "; this held again at the end" * bool(later))
+    # A marker proves nothing about queues and other objects that the workload uses beside it.
     linked, alone = _by_workload(history)
     weaker = f"no marker could be written ({formed.unmarked})"
     if alone:
@@ -130,6 +129,8 @@ def _proof(history: History) -> Proof:
             f"the cluster never formed: {', '.join(alone)} never returned data that came through another node. "
             "Check how the nodes find each other",
         )
+    if formed.saw:
+        return met(name, formed.summary() + "; this held again at the end" * bool(later))
     if linked:
         return met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
     return met(name, f"{weaker}, {ONLY_OPEN}")
@@ -140,6 +141,7 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
     origins: dict[Any, str] = {}
     """Maps each value to the node at which it appeared first."""
     own, linked = Counter[str](), set[str]()
+    written, foreign_before = Counter[str](), Counter[str]()
     counted = set[Any]()
     first: dict[str | None, Any] = {}
     """The first balances that each node returned. All nodes begin with the same ones, even if they share nothing."""
@@ -147,19 +149,19 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
         if op.f == "balances" and op.type == "ok" and first.setdefault(op.node, op.value) == op.value:
             continue
         for value, is_read in _values(op) if op.node else ():
+            if value not in origins:
+                written[str(op.node)] += 1
             origin = origins.setdefault(value, str(op.node))
             if is_read and origin == op.node:
-                own[origin] += value not in counted
+                # Count only while other nodes take values too. After a failover, the new leader is alone by design.
+                foreign = written.total() - written[origin]
+                own[origin] += value not in counted and foreign > foreign_before[origin]
+                foreign_before[origin] = foreign
                 counted.add(value)
             elif is_read:
                 linked |= {origin, str(op.node)}
-    written = Counter(origins.values())
     enough = VALUES_MIN if linked else UNSHARED_MIN
-    alone = [
-        node
-        for node in sorted(own.keys() - linked)
-        if own[node] >= enough and written.total() - written[node] >= enough
-    ]
+    alone = [node for node in sorted(own.keys() - linked) if own[node] >= enough]
     return sorted(linked), alone
 
 

@@ -100,6 +100,8 @@ def _proof(
     if not answers:
         errors = [each.error for _, each in own if each.error]
         return unmet(obligation, f"no node ever answered {name}" + (f": {errors[0]}" if errors else ""))
+    if all(op.value == {} for op in answers):
+        return unmet(obligation, f"`{name}` never returned a fact, so there was nothing to compare")
     if not calls:
         return met(obligation, f"{len(answers):,} different answers were recorded")
     if problem := stopped(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):

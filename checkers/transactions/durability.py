@@ -52,8 +52,12 @@ def _route(graph: Graph, source: int, target: int) -> tuple[int, ...]:
     return ()
 
 
-def lost(found: list[Transaction], graph: Graph) -> Iterator[Finding]:
-    """Finds lost commits. `graph` says how the transactions depend on each other."""
+def lost(found: list[Transaction], graph: Graph, *, overwrites: bool = False) -> Iterator[Finding]:
+    """Finds lost commits. `graph` says how the transactions depend on each other.
+
+    With `overwrites`, a transaction may replace a write that it has not seen, as at levels that allow lost updates. Then
+    a commit is lost only if all that is left of its key was written before it began.
+    """
     finals = final_reads(found)
     if not finals:
         return
@@ -82,6 +86,9 @@ def lost(found: list[Transaction], graph: Graph) -> Iterator[Finding]:
             by: Sequence[int] = ()
             if step.f == "append":
                 gone = step.value not in _values(value)
+                if gone and overwrites:
+                    others = (w for element in _values(value) for w in writers.get((step.key, element), ()))
+                    gone = all(found[w].completed < each.invoked for w in others)
             else:
                 # If the read found nil, the register may be empty, or a transaction may have written nil.
                 by = writers.get((step.key, value), ())
@@ -89,7 +96,7 @@ def lost(found: list[Transaction], graph: Graph) -> Iterator[Finding]:
                 # If the write that the final read found began after this commit, that write is newer, so nothing was
                 # lost. Otherwise, dependencies may prove that the write is older than the commit.
                 if (
-                    not gone
+                    not (gone or overwrites)
                     and len(by) == 1
                     and t not in by
                     and committed[each.index] >= found[by[0]].invoked

@@ -55,10 +55,9 @@ class Transactions:
                 selected.unknown,
             )
         names |= {f.name for f in more}
-        # At levels that allow lost updates, a missing write proves nothing: another transaction may have
-        # replaced the write without having seen it.
-        durable = guarantee.durable and "lost-update" in levels.forbidden(guarantee.level)
-        lost = list(durability.lost(inference.transactions, inference.graph)) if durable else []
+        overwrites = "lost-update" not in levels.forbidden(guarantee.level)
+        missing = durability.lost(inference.transactions, inference.graph, overwrites=overwrites)
+        lost = list(missing) if guarantee.durable else []
         out = levels.ruled_out(names)
         wrong = names & levels.forbidden(guarantee.level)
         if guarantee.level != "strong-partition-serializable":

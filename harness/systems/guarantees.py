@@ -204,6 +204,12 @@ def _terms(system: System, checker: str) -> Any:
             f'add `promises = {{"{system.settings.workload}": LEVEL}}` to a class derived from sunder.System'
         )
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
+    if terms is False:
+        raise ValueError(
+            f'False would judge nothing; to leave it out, add `waived = {{"{checker}": REASON}}`'
+        )
+    if isinstance(terms, dict) and isinstance(usual, str):
+        terms = {"consistency": usual, **terms}  # other terms must not weaken the usual level
     if checker == "counter" and isinstance(terms, dict) and terms.get("consistency") == "eventual":
         terms = {"reads": "final", **terms}  # any earlier read may miss acknowledged additions
     try:
