@@ -36,7 +36,7 @@ Server(("", 7100), Handler).serve_forever()
 
 MANAGER = """
 case $1 in
-  start) pgrep -f /srv/server.py >/dev/null || setsid python3 /srv/server.py </dev/null >/dev/null 2>&1 & ;;
+  start) pgrep -f /srv/server.py >/dev/null || setsid python3 /srv/server.py </dev/null >>/srv/log 2>&1 & ;;
   stop) pkill -f /srv/server.py; true ;;
 esac
 """
@@ -107,8 +107,11 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
     world = build_world(resolve({**said, "nemesis": "partition,kill,pause,clock", "seed": 1}), 1, None)
     assert isinstance(world, NodesWorld)
 
+    serving.inside(1, "echo before the test >>/srv/log")
+
     async def scene() -> None:
         await world.start()
+        serving.inside(1, "echo during the test >>/srv/log")
         assert (await world.inject(Partition("one-way", (("n1", "n2"),)))).verified
         assert (await world.inject(HealPartition())).verified
         before, now = ask(world, "n1")
@@ -121,8 +124,13 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
         assert later - now > 3500  # the clock is still wrong after the restart
         assert (await world.inject(Pause(("n2",)))).verified
         assert (await world.inject(Kill(("n3",)))).verified
+        exits = (await world.processes(recovered=False)).exits
+        assert [(each.node, each.cause) for each in exits] == [
+            (name, "sunder sent SIGKILL") for name in ("n1", "n3")
+        ]
 
     world.run(scene())
+    assert (world.output("n2").text, world.output("n2").problem) == ("during the test", "")
     for address in serving.addresses[:3]:
         client = Client()
         client.open(sunder.Node("", address, 7100))
