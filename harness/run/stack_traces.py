@@ -16,6 +16,8 @@ class Frame(NamedTuple):
     @property
     def name(self) -> str:
         """The function without the path of its package. If the trace names no function, the file and the line."""
+        if self.file.endswith((".java", ".scala", ".kt")):
+            return ".".join(self.function.split(".")[-2:])
         return _SUFFIX.sub("", self.function.rpartition("/")[2]) or self.place
 
     @property

@@ -67,13 +67,13 @@ class Hbase(sunder.System):
         "org.apache.hbase:hbase-zookeeper:2.6.4-hadoop3",
     )
     port = 16020
-    # A region server stops itself when it learns that the others have given its regions away.
+    # A server aborts if it loses ZooKeeper or cannot write its log to HDFS. Threads that still use this log then die.
     expected_exits = (
         sunder.ExpectedExit("disk-full", "No space left on device"),
         *(
-            sunder.ExpectedExit(fault, log, after_seconds=60)
-            for fault in ("pause", "throttle", "partition", "network", "clock")
-            for log in ("Session expired", "YouAreDeadException")
+            sunder.ExpectedExit(fault, log, after_seconds=60, any_node=True)
+            for fault in ("kill", "stop", "pause", "throttle", "partition", "network", "clock")
+            for log in ("***** ABORTING", "WAL has been closed", "log is closed")
         ),
     )
     excluded_faults = {

@@ -29,7 +29,8 @@ parent is process 1.
 """
 
 FIND_LOG = r"""(
-for each in {file} /proc/{pid}/fd/2 /proc/{pid}/fd/1; do
+server=$(ss -Hltnp "sport = :{port}" | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1)
+for each in {file} /proc/$server/fd/2 /proc/$server/fd/1 /proc/{pid}/fd/2 /proc/{pid}/fd/1; do
   [ -f "$each" ] && echo file $(stat -Lc %s "$each") "$(readlink -f "$each")" && exit
 done
 command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p' /proc/{pid}/cgroup | head -n 1
@@ -67,7 +68,7 @@ class ServiceNode(RunningNode):
 
     async def _find_log(self) -> None:
         """Finds out where the service writes its log, and how long this log was before the test."""
-        script = FIND_LOG.format(file=quote(self.program.log), pid=self.pid)
+        script = FIND_LOG.format(file=quote(self.program.log), pid=self.pid, port=self.program.port)
         match (await self.remote.run(script)).output.strip().split(" ", 2):
             case ["file", size, path]:
                 self.log_file, self._skipped = path, int(size)

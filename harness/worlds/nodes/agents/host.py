@@ -192,7 +192,9 @@ def _continue_service() -> list[str]:
                 tree += map(int, Path(f"/proc/{each}/task/{thread}/children").read_text().split())
             os.kill(each, signal.SIGCONT)
     without = {name: value for name, value in os.environ.items() if name != "SUNDER_RUN"}
-    done = subprocess.run(["bash", "-c", command], capture_output=True, check=False, env=without)
+    # Use no pipes, because the service may inherit them, and keep them open.
+    nowhere = subprocess.DEVNULL
+    done = subprocess.run(["bash", "-c", command], stdout=nowhere, stderr=nowhere, check=False, env=without)
     return [f"`{command}` ended with status {done.returncode}"]
 
 
