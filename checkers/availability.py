@@ -152,11 +152,30 @@ def _untested(*, worked: bool, read: bool, ended: bool) -> str:
     return "" if ended else "the history ends during the final reads"
 
 
-def _silent(final: Mapping[Any, list[Operation]]) -> list[str]:
-    """Returns the nodes that answered none of the final reads, although every key was read through them."""
+def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:
+    """Returns the nodes that answered none of the final reads, although every key was read through them.
+
+    Each has its last error, or "" if it refused the read in the way that its client expects, as a standby does.
+    """
     reads = [op for tries in final.values() for op in tries]
-    asked = {op.node for op in reads if op.node and str(op.process).startswith(f"{READER}-")}
-    return sorted(asked - {op.node for op in reads if op.type == "ok"})
+    last = {op.node: op.complete for op in reads if op.node and str(op.process).startswith(f"{READER}-")}
+    answered = {op.node for op in reads if op.type == "ok"}
+    return {
+        node: (done.error or "no answer") if done and done.type == "info" else ""
+        for node, done in sorted(last.items())
+        if node not in answered
+    }
+
+
+def _unread(history: History, served: Mapping[str, list[int]]) -> str:
+    """Says that clients only overwrote their keys. The final reads then show nothing but the last writes."""
+    guarantees = history.header.guarantees
+    is_overwritten = guarantees.get("linearizability") and not guarantees.get("lost_writes")
+    if history.header.world == "sim" or not is_overwritten or [f for f in served if served[f]] != ["put"]:
+        return ""
+    return (
+        "clients only wrote, so each write could hide the loss of the one before: let `load` choose reads too"
+    )
 
 
 def _shares(counts: dict[str, Counter[str]]) -> Shares:
@@ -166,7 +185,7 @@ def _shares(counts: dict[str, Counter[str]]) -> Shares:
     }
 
 
-_LITTLE = "so too little was tested: raise --nemesis-interval to give the database more time to recover"
+_LITTLE = "so too little was tested: give the database more time between faults, for example with --nemesis-interval"
 
 
 def _too_little(phases: Shares, under_faults: Shares, after_heal: Shares, *, faults: bool) -> str:

@@ -73,7 +73,7 @@ class Transactions:
         anomalies.sort(key=lambda a: (explanation.rank(a.kind), len(a.witness)))
         evidence = {
             "summary": explanation.levels(out, timed=guarantee.timed, unknown=unknown)
-            + ("" if selected.final or not durable else "; durability not judged: no final reads"),
+            + ("" if selected.final or not guarantee.durable else "; durability not judged: no final reads"),
             "transactions": selected.transactions,
             "committed": selected.committed,
             "level": guarantee.level,

@@ -38,7 +38,7 @@ class Property(msgspec.Struct, frozen=True):
             case "always", dict():
                 facts = {str(key): value for key, value in cast("dict[Any, Any]", answer).items()}
                 return msgspec.to_builtins(facts, str_keys=True, enc_hook=str, order="deterministic")
-            case "grows", None | int() | float() if not isinstance(answer, bool):
+            case "grows", None | int() | float() if not isinstance(answer, bool) and answer == answer:  # noqa: PLR0124  NaN is never smaller
                 return answer
             case _:
                 wanted = "a number" if self.kind == "grows" else "True, False or a dict of facts"

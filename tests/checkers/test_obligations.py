@@ -10,6 +10,7 @@ from commands import command
 import sunder
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
+from sunder.harness.config.settings import Settings
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -142,3 +143,65 @@ def test_no_shipped_database_waives_anything() -> None:
     sources = (Path(sunder.__file__).parent / "harness/systems").rglob("*.py")
     assert [path.name for path in sources if "    waived =" in path.read_text()] == []
     assert not SYSTEMS["dynamo"].waived
+
+
+def of_run(*operations: str, **guarantees: object) -> str:
+    """Returns the sentence about a run on real nodes. The last two operations come after the heal."""
+    lines = ["nemesis info phase safety", *operations[:-2], "nemesis info phase heal", *operations[-2:]]
+    header = Header(system="mine", world="docker", guarantees={"availability": True, **guarantees})
+    return sunder.check(parse("\n".join(lines), header)).sentence
+
+
+PUT = "0 invoke put 1 key=x node=n1 context=[]\n0 ok put 1 key=x node=n1"
+GET = "1 invoke get key=x node=n2\n1 ok get [1] key=x node=n2"
+
+
+def final(node: str, outcome: str = "ok get [1]") -> str:
+    return f"reader-{node} invoke get key=x node={node} final=true\nreader-{node} {outcome} key=x node={node}"
+
+
+def test_registers_that_nobody_reads_during_the_run_prove_nothing() -> None:
+    assert of_run(PUT, GET, final("n1"), final("n2"), linearizability=True).startswith("valid")
+    assert "load: clients only wrote" in of_run(PUT, final("n1"), final("n2"), linearizability=True)
+
+
+def test_a_node_that_accepts_connections_but_answers_no_read_has_not_returned() -> None:
+    assert "n2 did not serve clients again" in of_run(PUT, GET, final("n1"), final("n2", "info get"))
+    assert of_run(PUT, GET, final("n1"), final("n2", "fail get")).startswith("valid"), (
+        "it may be a standby now"
+    )
+
+
+def test_a_property_without_facts_proves_nothing() -> None:
+    nothing = "probe invoke property key=same node=n1\nprobe ok property {} key=same node=n1"
+    said = of_run(
+        PUT, GET, nothing, final("n1"), final("n2"), properties={"always": {"same": "All is equal"}}
+    )
+    assert said.startswith("unknown: property:same: `same` never returned a fact")
+
+
+@pytest.mark.parametrize(("left", "verdict"), [("[1]", Valid.INVALID), ("[1,3]", Valid.VALID)])
+def test_a_commit_that_nobody_overwrote_must_stay_at_every_level(left: str, verdict: Valid) -> None:
+    appends = [f'0 {kind} txn [["append","x",{n}]]' for n in (1, 2, 3) for kind in ("invoke", "ok")]
+    reads = ['reader invoke txn [["r","x",null]] final=true', f'reader ok txn [["r","x",{left}]]']
+    history = parse("\n".join([*appends, *reads]), Header(guarantees={"transactions": "read-committed"}))
+    assert sunder.check(history).verdict is verdict
+
+
+@pytest.mark.parametrize(
+    ("workload", "promise", "terms"),
+    [
+        ("bank", {"total": 40}, {"consistency": "ordered-sequential"}),
+        ("counter", "eventual", {"reads": "final"}),
+        ("counter", False, None),
+    ],
+)
+def test_a_promise_means_what_it_says(workload: str, promise: object, terms: dict[str, str] | None) -> None:
+    class Mine(sunder.System):
+        client, promises = sunder.Client, {workload: promise}
+
+    if terms is None:
+        with pytest.raises(ValueError, match="waived"):
+            Mine(Settings(workload=workload)).guarantees()
+    else:
+        assert terms.items() <= Mine(Settings(workload=workload)).guarantees()[workload].items()
