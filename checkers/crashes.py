@@ -4,6 +4,7 @@ Clients of a cluster with a quorum do not notice if one node crashes. So the har
 what it did to cause it.
 """
 
+import re
 from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
@@ -24,7 +25,7 @@ from sunder.checkers.verdict import (
     met,
     unmet,
 )
-from sunder.history.alarms import STARTING_CLUSTER, Exit, Match, Processes
+from sunder.history.alarms import REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.cluster_state import (
     EXITED,
     OUT_OF_MEMORY,
@@ -45,6 +46,9 @@ FATAL_SIGNALS = {
 """Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
 
 KILLED, TERMINATED = "exit status 137", "exit status 143"
+
+UNCAUGHT_EXITS = ("exit status 1", TERMINATED)
+"""How Python exits after an uncaught exception, and how a shell around it exits if both got SIGTERM."""
 
 FROM_OUTSIDE = {
     "": "it is unknown why",
@@ -87,6 +91,7 @@ class Crashes:
         found: list[Anomaly] = []
         proofs: list[Proof] = []
         excepted: list[str] = []
+        unjudged: list[str] = []
         for node in history.header.nodes:
             own = [each for each in exits if each.exit.node == node]
             judged = _Node(history, node, said.get(node, []))
@@ -94,9 +99,12 @@ class Crashes:
                 judged.add(seen)
             found += judged.crashes.values()
             excepted += judged.excepted
+            unjudged += judged.unjudged[:1]
             proofs += [] if judged.crashes else [judged.proof(down.get(node))]
         counts = {"exits": len(exits), **({"expected": [*dict.fromkeys(excepted)]} if excepted else {})}
-        return conclude(history, self, found, evidence=counts, proofs=proofs, not_judged=excepted)
+        return conclude(
+            history, self, found, evidence=counts, proofs=proofs, not_judged=[*excepted, *unjudged]
+        )
 
 
 class _Node:
@@ -114,6 +122,7 @@ class _Node:
         self.crashes: dict[str, Anomaly] = {}
         """The first crash of each origin."""
         self.excepted: list[str] = []
+        self.unjudged: list[str] = []
 
     def add(self, seen: Seen) -> None:
         ended, previous = seen.exit, self._previous.get(seen.exit.program)
@@ -126,6 +135,13 @@ class _Node:
             self._caused += 1
         elif window is not None:
             self.excepted.append(f"an exit of {self._node}, {window}")
+        elif ended.how == REPLACED:  # if it has crashed, `logs` reports the alarm
+            self.unjudged.append(
+                f"the server on {self._node} was replaced{logs.when(ended.at_ns)}, perhaps on purpose"
+            )
+        elif ended.how == RESTARTED and alarm and alarm.kind == "last" and _was_killed(alarm):
+            hint = "something else has killed it"
+            self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({ended.how}): {hint}")
         elif ended.how in FROM_OUTSIDE and (alarm is None or alarm.kind == "last"):
             how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
             self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({how}): {hint}")
@@ -140,7 +156,14 @@ class _Node:
         if down is not None:
             return unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
-        return met(name, "; ".join([f"{self._node} never crashed{caused}", *dict.fromkeys(self.excepted)]))
+        never = "showed no crash" if self.unjudged else "never crashed"
+        return met(name, "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]))
+
+
+def _was_killed(last: Match) -> bool:
+    """Whether a wrapper says that its child died of SIGKILL or SIGTERM."""
+    said = r"(^|\d )(Killed|Terminated)($|  )|terminated by SIG(KILL|TERM)"
+    return any(re.search(said, line) for line in (last.text, *last.trace))
 
 
 def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
@@ -157,7 +180,7 @@ def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
 def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
     """Returns the alarm that explains an exit. If there is none, returns the last lines of the log."""
     near = [each for each in said if _may_be_between(each, ended.running_ns - NEAR_NS, ended.at_ns)]
-    for kinds in (("assertion", "crash", "sanitizer"), ("thread",), ("last",)):
+    for kinds in (("assertion", "crash", "sanitizer", "uncaught"), ("thread",), ("last",)):
         if found := [each for each in near if each.kind in kinds and each.line]:
             return max(found, key=lambda each: (each.between_ns or (0, 0))[1])
     return None
@@ -167,6 +190,8 @@ def _is_caused(history: History, ended: Exit, alarm: Match | None) -> bool:
     """Whether sunder has ended a process. One that panics while it shuts down or leaves the cluster has crashed."""
     if not ended.cause and not _is_by_own_fault(history, ended):
         return False
+    if alarm is not None and alarm.kind == "uncaught":
+        return ended.how not in (*UNCAUGHT_EXITS, *FATAL_SIGNALS)
     panicked = alarm is not None and alarm.kind == "crash" and alarm.between_ns is not None
     is_orderly = ended.how in ("exit status 0", *FROM_OUTSIDE) or ended.cause == STARTING_CLUSTER
     return ended.how not in FATAL_SIGNALS and (is_orderly or not panicked)
@@ -184,7 +209,7 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
         if op.f in ("custom", "end-custom") and op.possible and is_near:
             clean = ("exit status 0", "", UNSEEN) if expected.family_of(op) in stopping else ()
             is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
-            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
+            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, RESTARTED, *clean):
                 return True
     return False
 

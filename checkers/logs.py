@@ -21,7 +21,7 @@ from sunder.checkers.verdict import (
     met,
     unmet,
 )
-from sunder.history.alarms import STARTING_CLUSTER, Alarm, Match, Processes
+from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match, Processes
 from sunder.history.history import NEVER, History, Operation
 
 DISK_FAULTS = frozenset({"fail-fsync", "fill-disk", "rot", "wipe", "rollback", "power-loss"})
@@ -94,8 +94,9 @@ class Logs:
         proofs: list[Proof] = []
         remarks: list[str] = []
         for node in dict.fromkeys([*history.header.nodes, *scan.matches]):
-            alarms = [each for each in scan.matches.get(node, ()) if each.kind in self.rank]
-            alike, excepted = _sorted_out(history, node, alarms)
+            said = scan.matches.get(node, [])
+            alarms = [each for each in said if each.kind in self.rank]
+            alike, excepted = _sorted_out(history, node, alarms, said)
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
             found += [_anomaly(history, scan.look, node, each) for each in alike]
@@ -111,7 +112,9 @@ class Logs:
         )
 
 
-def _sorted_out(history: History, node: str, alarms: list[Match]) -> tuple[list[list[Match]], list[str]]:
+def _sorted_out(
+    history: History, node: str, alarms: list[Match], said: list[Match]
+) -> tuple[list[list[Match]], list[str]]:
     """Returns the alarms that count, in groups of the same origin. Also describes those that are expected."""
     alike: dict[str, list[Match]] = {}
     excepted: list[str] = []
@@ -119,8 +122,13 @@ def _sorted_out(history: History, node: str, alarms: list[Match]) -> tuple[list[
     for alarm in alarms:
         between_ns = alarm.between_ns or (0, NEVER)
         # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
+        texts = [alarm.text, *alarm.trace[:2]]
         window = next(
-            (w for w in windows if w.overlaps(*between_ns) and w.is_named_in(alarm.text, *alarm.trace[:2])),
+            (
+                each
+                for each in windows
+                if each.overlaps(*between_ns) and (each.is_named_in(*texts) or _is_end_of(each, alarm, said))
+            ),
             None,
         )
         if window is not None:
@@ -130,6 +138,13 @@ def _sorted_out(history: History, node: str, alarms: list[Match]) -> tuple[list[
         elif alarm.kind != "disk" or not _had_disk_fault(history, node, alarm):
             alike.setdefault(_origin(alarm), []).append(alarm)
     return [*alike.values()], [*dict.fromkeys(excepted)]
+
+
+def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool:
+    """Whether an alarm is only a shell's notice that a program has aborted, after the program logged an expected text."""
+    return bool(re.search(SHELL_NOTICE, alarm.text)) and any(
+        window.is_named_in(each.text) and window.overlaps(*(each.between_ns or (0, NEVER))) for each in said
+    )
 
 
 def _exited_early(history: History, node: str) -> bool:
@@ -171,12 +186,14 @@ def _handled(scan: Scan) -> str:
     if not found:
         return ""
     node, first = found[0]
-    return f"errors that nodes logged and survived, such as line {first.line} of {node}: {first.text[:100]}"
+    log = f"{first.file} on {node}" if first.file else node
+    return f"errors that nodes logged and survived, such as line {first.line} of {log}: {first.text[:100]}"
 
 
 def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -> Anomaly:
     first = alike[0]
-    place = f"line {first.line} of the log of {node}" if first.line else f"the Antithesis SDK on {node}"
+    log = f"{first.file} on {node}" if first.file else f"the log of {node}"
+    place = f"line {first.line} of {log}" if first.line else f"the Antithesis SDK on {node}"
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
     sentence = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quoted(first)}{more}"
     context = [] if first.at_ns is None else last_fault(history, first.at_ns)
@@ -216,4 +233,4 @@ def _origin(alarm: Match) -> str:
     'crash/panic: no member # at # for #'
     """
     name = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
-    return f"{'crash' if alarm.kind == 'last' else alarm.kind}/{name.replace('/', ' ')[:ORIGIN_MAX]}"
+    return f"{'crash' if alarm.kind in ('last', 'uncaught') else alarm.kind}/{name.replace('/', ' ')[:ORIGIN_MAX]}"

@@ -11,6 +11,18 @@ LEFT_CLUSTER = "sunder removed the node from the cluster"
 
 DELETED_POD = "sunder deleted the pod"
 
+RESTARTED = "its wrapper started it again"
+"""How a server exited whose parent is a shell or a supervisor. Only this parent knows the exit status."""
+
+REPLACED = "another process took over its port"
+"""How a server exited that a manager such as Patroni, or a command of the user, may have stopped on purpose."""
+
+SHELL_NOTICE = (
+    r"(?:^|: line \d+: +\d+ )(?:Aborted|Bus error|Illegal instruction|Floating point exception)"
+    r"(?: \(core dumped\)|$|  )|\(terminated by SIG(?:ABRT|BUS|ILL|FPE|SEGV)\b"
+)
+"""Matches what a shell or a supervisor prints when its child has died of a fatal signal."""
+
 
 class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The end of a process. It happened after `running_ns`, and no later than `at_ns`."""
@@ -37,9 +49,9 @@ class Processes(msgspec.Struct, frozen=True):
 Alarm = Literal["assertion", "crash", "sanitizer", "race", "thread", "recovered", "traceback", "disk"]
 """The kinds of log lines that show a bug, the worst first."""
 
-Remark = Literal["exception", "expected", "last"]
-"""The other kinds of recorded lines: an exception that the program has handled, the text of an expected exit, and the
-last lines before an exit."""
+Remark = Literal["exception", "expected", "last", "uncaught"]
+"""The other kinds of recorded lines: an exception that the program has handled, the text of an expected exit, the
+last lines before an exit, and an exception that ended a process while sunder stopped it."""
 
 
 class Match(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -59,3 +71,5 @@ class Match(msgspec.Struct, frozen=True, omit_defaults=True):
     """The functions of these frames. Unlike `where`, they stay the same when other code changes."""
     trace: tuple[str, ...] = ()
     """The first lines of the report, with its stack trace."""
+    file: str = ""
+    """The path of the log file on the node. Empty for the node's own output."""

@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from sunder.checkers.crashes import TERMINATED, UNCAUGHT_EXITS
 from sunder.harness.run import log_lines, stack_traces
 from sunder.harness.worlds.world import Output
-from sunder.history.alarms import Alarm, Exit, Match, Remark
+from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Remark
 
 MATCHES_MAX = 50
 """The maximum number of alarms of each kind that are recorded for each node."""
@@ -44,13 +45,15 @@ _PATTERNS: dict[Alarm, str] = {
     r"|Exception in thread .*:$|Uncaught exception in thread|Exception ignored in thread started by"
     r"|\bUnhandledPromiseRejection",
     "assertion": r"\bAssertionError(?::|$| \[)|\bAssertion [`'‘\"(].*[`'’\")] failed|\bTRAP: [Ff]ailed ?Assert"
-    r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b|\bfailing assertion: )|\] Check failed: "
+    r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b(?! (?:count|total))|\bfailing assertion: )|\] Check failed: "
     r"|\bInvariant failure|\bFatal assertion",
     "crash": r"^panic: |^Fatal Python error|^SIG(?:SEGV|ABRT|BUS|ILL|FPE): |\bSegmentation fault\b|BUG REPORT START"
     r"|\bterminate called |\bterminating (?:with|due to) uncaught exception|\bjava\.lang\.OutOfMemoryError"
     r"|A fatal error has been detected by the Java|\*\*\* (?:stack smashing|buffer overflow) detected"
     r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
-    r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: ",
+    r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: "
+    r"|^(?:free|malloc|realloc|munmap_chunk|malloc_consolidate|mremap_chunk)\(\): |^Fatal glibc error: "
+    rf"|^corrupted (?:size vs\. prev_size|double-linked list)|{SHELL_NOTICE}",
 }
 _ALARMS: dict[Alarm, re.Pattern[str]] = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
 
@@ -62,7 +65,27 @@ _GOROUTINE = re.compile(r"goroutine \d+ .*\[.*\]:$")
 
 _SIGNAL = re.compile(
     r"^SIG[A-Z]+: |Fatal Python error: Aborted|Segmentation fault|\b(?:got|terminated by|crashed by) signal"
+    f"|{SHELL_NOTICE}"
 )
+
+_CALM = re.compile(r"^.{0,80}?(?:\b(?:TRACE|DEBUG|INFO|NOTICE)\b|\blevel\W{1,4}(?:trace|debug|info)\b)")
+_WARNING = re.compile(r"^.{0,80}?\bWARN(?:ING)?\b")
+_MENTION = re.compile(r"(?i:assert(?:ion)? fail(?:ed|ure)\b(?! ?[:(]))|\S java\.lang\.OutOfMemoryError")
+"""Matches words that also occur in ordinary sentences. At a low level and without a stack trace, they are no alarm."""
+
+_UNHANDLED = re.compile(
+    r"unhandled|uncaught|unexpected|internal|\bbug\b|exception (?:in|on|occurred)|error handling",
+    re.IGNORECASE,
+)
+"""Matches what the last resort of a Python server prints above an exception that no other code has caught."""
+_TOP_FRAME = re.compile(r", in (?:<module>|_run_module_as_main)$")
+_WORKER_FRAME = re.compile(r'multiprocessing/process\.py", line \d+, in _bootstrap$')
+_DEAD_TASK = "Task exception was never retrieved"
+_INTERRUPTED = re.compile(
+    r"(?:\w+\.)*(?:KeyboardInterrupt|SystemExit|CancelledError|EOFError|IncompleteReadError|TimeoutError"
+    r"|BrokenPipeError|Connection\w*Error|OSError: \[Errno (?:101|113)])"
+)
+"""Matches the exceptions that end a worker or a task when it is stopped, or when its peer disappears."""
 
 _OF_STORE = re.compile(r"\bends itself: |\bcould not start: ")
 _DISK = re.compile(
@@ -80,6 +103,7 @@ _SIGN = re.compile(
     "panic|fatal|assert|exception|traceback|sanitizer|data race|runtime error|segmentation|sig(?:nal|segv|abrt|bus|ill|fpe)"
     "|terminat|outofmemory|bug report|detected|double free|check failed|invariant|crash dump|overflowed|unhandledpromise"
     "|disk|no space|output error|read-only|enospc|eio|damaged|cannot recover|is broken|doubt|ends itself|could not start"
+    r"|\(\): |corrupted |aborted|bus error|illegal instruction"
 )
 """Matches the lower-case form of every line that a pattern above matches. This search is ten times as fast."""
 
@@ -112,16 +136,30 @@ def scan(
     These are the lines with one of the `expected` texts, and the last lines before each of the `exits`. With `strict`,
     every traceback and every disk error is an alarm. `began_ns` is the wall-clock time at which the run began.
     """
-    log = _Log(output, began_ns, strict)
+    expected, exits = [*expected], [*exits]
+    matches, left_out = _scan(_Log(output, began_ns, strict), expected, exits)
+    for path, file in output.files.items():
+        more = _scan(_Log(file, began_ns, strict), expected, exits if file.is_stderr else ())
+        matches += [msgspec.structs.replace(each, file=path) for each in more.matches]
+        left_out += more.left_out
+    return Findings(matches, left_out)
+
+
+def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> Findings:
+    last = [
+        report for each in exits if (report := log.uncaught(each) if each.cause else log.last_before(each))
+    ]
+    fatal = {report.first for report in last if TRACEBACK in report.lines[0]}
     counts = Counter[str]()
     matches: list[Match] = []
     for report in log.reports():
+        if report.kind == "exception" and report.first in fatal:  # the program has not survived it
+            continue
         counts[report.kind] += 1
         if counts[report.kind] <= (EXCEPTIONS_MAX if report.kind == "exception" else MATCHES_MAX):
             matches.append(log.match(report))
     # Disk errors are left out of this number, because a full disk causes thousands of them.
     left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in ("exception", "disk"))
-    last = [report for each in exits if not each.cause and (report := log.last_before(each))]
     return Findings([*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out)
 
 
@@ -174,6 +212,8 @@ class _Log:
         if kind in ("disk", "exception"):
             return _Report(kind, text, [], first, first + 1)
         lines, end = self._block(first)
+        if _is_mention(self._lines[first], text, lines):
+            return None
         if (
             kind == "thread" and "panicked at" in text and text.endswith(":")
         ):  # Rust's message is in the next line
@@ -255,9 +295,14 @@ class _Log:
             break
         if not lines:
             return None
-        kind = self._kind(text)
-        if kind not in ("assertion", "disk"):
-            is_dead = is_thread and not _LOST_PEER.match(text)
+        kind, top = self._kind(text), "".join(lines[1:2])
+        above = "\n".join(line[:LINE_MAX] for line in self._lines[max(0, first - 2) : first + 1])
+        is_worker = _WORKER_FRAME.search(top) or _DEAD_TASK in above
+        is_caught = not (is_thread or is_worker or _TOP_FRAME.search(top) or _UNHANDLED.search(above))
+        if kind not in ("assertion", "disk") or (is_caught and not self._strict):
+            is_dead = (is_thread and not _LOST_PEER.match(text)) or (
+                is_worker and not _INTERRUPTED.match(text)
+            )
             kind = "traceback" if self._strict else "thread" if is_dead else "exception"
         return _Report(kind, text or lines[0], lines, first, end)
 
@@ -281,6 +326,21 @@ class _Log:
         told = [i for i in range(len(lines)) if lines[i].strip() and not stack_traces.frame_at(lines, i)]
         chosen = [i for i in told if _ERROR.search(lines[i])] or told
         return _Report("last", lines[chosen[-1]], lines, start + chosen[-1], end) if chosen else None
+
+    def uncaught(self, ended: Exit) -> _Report | None:
+        """Returns the exception that ended the main thread of Python while sunder stopped the process."""
+        if ended.how not in UNCAUGHT_EXITS or ended.cause == STARTING_CLUSTER:
+            return None
+        report = self.last_before(ended)
+        if report is None or TRACEBACK not in report.lines[0] or _INTERRUPTED.match(report.text):
+            return None
+        earliest_ns, latest_ns = self._time(report.first)[1] or (0, 0)
+        is_new = (earliest_ns if ended.how == TERMINATED else latest_ns) >= ended.running_ns
+        return (
+            report._replace(kind="uncaught")
+            if is_new and _TOP_FRAME.search("".join(report.lines[1:2]))
+            else None
+        )
 
     def containing(self, texts: Iterable[str]) -> Iterator[Match]:
         """Yields the lines that contain one of these texts, at most one for each text and second."""
@@ -325,6 +385,13 @@ class _Log:
         return stamp_ns if is_possible else latest_ns, (earliest_ns, latest_ns)
 
 
+def _is_mention(line: str, text: str, lines: list[str]) -> bool:
+    """Whether a line only talks about an alarm. `text` is its message, and `lines` are its report."""
+    is_calm = _CALM.match(line) or (_WARNING.match(line) and "OutOfMemoryError" in text)
+    has_frames = any(stack_traces.frame_at(lines, i) for i in range(len(lines)))
+    return bool(is_calm and _MENTION.search(text)) and not has_frames
+
+
 def _is_aftermath(report: _Report, fatal: _Report) -> bool:
     """Whether a report only names the signal with which a program ends itself after the alarm `fatal`."""
     is_near = report.first - fatal.end <= AFTERMATH_LINES_MAX
@@ -360,7 +427,10 @@ def _fields(line: str) -> dict[str, Any]:
 
 def _is_fatal(line: str) -> bool:
     """Whether a line in JSON has a level with which loggers end the program."""
-    return str(_fields(line).get("level")).lower() in ("panic", "dpanic", "fatal")
+    fields = _fields(line)
+    # For PostgreSQL, FATAL ends only one session.
+    is_of_session = fields.get("error_severity") == "FATAL"
+    return str(fields.get("level")).lower() in ("panic", "dpanic", "fatal") and not is_of_session
 
 
 def _unwrapped(line: str) -> list[str]:

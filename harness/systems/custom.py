@@ -44,7 +44,7 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.kubernetes.cluster import names_of_pods
 from sunder.harness.worlds.kubernetes.objects import names_in_manifest
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
-from sunder.harness.worlds.nodes.node import ASSERTIONS, ENDED, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import (
     DIRECTORY,
     FOLDER,
@@ -185,8 +185,9 @@ class System(system.System):
     standbys_serve: ClassVar[bool] = True
     """Whether nodes that do not lead accept connections. If this is False, a node without an open port counts as ready
     while another node leads. The client then needs a method `leader`."""
-    log: ClassVar[str] = ""
-    """The log file of a database that `start` starts. By default, its standard error or the journal is read."""
+    logs: ClassVar[tuple[str, ...]] = ()
+    """Log files that sunder does not find itself, such as `("/srv/db/trace-*",)`. If `start` starts the database, the
+    first one is read instead of its standard error or the journal, and must have no `*`."""
     nodes_min: ClassVar[int] = 1
     """The smallest number of nodes that form a cluster."""
     start_seconds: ClassVar[float] = 300.0
@@ -255,7 +256,8 @@ class System(system.System):
 
         The program must stay in the foreground. Without an image, return a bash command. It runs in the folder that
         contains the node's `files`. If a node runs several programs, return a dict with the name and the command of
-        each. sunder then restarts each program that exits, and judges the exit.
+        each. sunder then restarts each program that exits, and judges the exit. A program that exits with the status 0
+        before the run begins has done its job, and runs only once at each start of the node.
         """
         return ""
 
@@ -539,7 +541,7 @@ class System(system.System):
         return Program(
             start=self.start if self.settings.world == "ssh" else "",
             stop=self.stop,
-            log=self.log,
+            logs=tuple(self.logs),
             image=self.image,
             command=_together(command) if isinstance(command, Mapping) else command,
             environment={
@@ -780,12 +782,17 @@ System._options = declared(System)  # pyright: ignore[reportPrivateUsage]
 
 
 def _together(commands: Mapping[str, str]) -> str:
-    """Returns a shell command that runs several programs. It records each exit, and starts the program again."""
+    """Returns a shell command that runs several programs. It records each exit, and starts the program again.
+
+    A program that exits with the status 0 before the run has done its job. It runs once at each start of the node.
+    """
     kept = (
         f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "
-        f"set -- $? {shlex.quote(name)}; echo $2 ended with status $1, and starts again; "
+        f"set -- $? {shlex.quote(name)}; "
+        f"[ $1 = 0 ] && [ ! -e {BEGUN} -o -e {BEGUN}-after-{number} ] && : >{BEGUN}-after-{number} && break; "
+        "echo $2 ended with status $1, and starts again; "
         f"echo $1 $2 >>{PurePosixPath(ENDED).name}; sleep 1; done &"
-        for name, command in commands.items()
+        for number, (name, command) in enumerate(commands.items())
     )
     return "\n".join([*kept, "wait"])
 

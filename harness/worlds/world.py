@@ -1,6 +1,6 @@
 """Defines worlds. A world runs the nodes, provides time and connections for clients, and injects faults."""
 
-from collections.abc import Awaitable, Coroutine, Sequence
+from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -84,6 +84,10 @@ class Output(NamedTuple):
     """The lines of the Antithesis SDK, each with the earliest and the latest time at which it was written."""
     problem: str = ""
     """Why the log could not be read completely."""
+    files: Mapping[str, "Output"] = {}
+    """The log files that the node has written too, by their paths."""
+    is_stderr: bool = True
+    """Whether the last words of a process would be here."""
 
 
 class World(Protocol):

@@ -9,7 +9,7 @@ from sunder.checkers.registry import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
-from sunder.history.alarms import LEFT_CLUSTER, STARTING_CLUSTER, Exit, Match, Processes
+from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import NEMESIS, Header, Op
@@ -154,3 +154,24 @@ def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> 
     assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/db",)
     assert fingerprints(other_bug) == ("logs/crash/ring.Add/db",)
     assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).sentence
+
+
+@pytest.mark.parametrize(
+    ("how", "last", "valid"),
+    [(RESTARTED, "serving", "invalid"), (RESTARTED, "Killed", "unknown"), (REPLACED, "serving", "valid")],
+)
+def test_a_replaced_server_has_crashed_only_if_nothing_stopped_it(how: str, last: str, valid: Valid) -> None:
+    crashes, _ = verdicts(run([msgspec.structs.replace(ended(3), how=how)], [logged(3, last, "last")]))
+    assert crashes.valid == valid
+    assert ("was replaced at 3.000 s" in str(crashes.not_judged)) == (how == REPLACED)
+
+
+def test_an_uncaught_exception_during_sigterm_is_a_crash() -> None:
+    crashes, _ = verdicts(run([ended(3, 1, "SIGTERM")], [logged(3, "RuntimeError: no flush", "uncaught")]))
+    assert [each.obligation for each in crashes.anomalies] == ["node:n1"]
+
+
+@pytest.mark.parametrize(("text", "valid"), [("no space left", "valid"), ("serving", "invalid")])
+def test_the_notice_of_a_shell_is_expected_if_the_exit_is(text: str, valid: Valid) -> None:
+    found = verdicts(run([ended(3, 134)], [logged(3, text, "expected"), logged(3, "Aborted")], FILLED, FULL))
+    assert [each.valid for each in found] == [valid, valid]

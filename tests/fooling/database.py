@@ -18,6 +18,12 @@ SABOTAGES = {
 }
 """Shell commands that run on every node, and keep sunder's faults or heals from working."""
 
+WRAPPERS = {
+    "thread-dies-in-a-log-file": "exec {} >>/tmp/output 2>&1",
+    "exits-inside-a-loop": "while :; do {}; done",
+}
+"""Commands around the server that hide its defect."""
+
 
 class Refused(Exception):
     """The database has refused a write."""
@@ -99,7 +105,8 @@ class Database(sunder.System):
     replicas_agree = True
 
     def command(self, node, nodes):
-        return f"python3 server.py {nodes[0].address} {node.address} {self.data} {self.defect}"
+        server = f"python3 server.py {nodes[0].address} {node.address} {self.data} {self.defect}"
+        return WRAPPERS.get(self.defect, "{}").format(server)
 
     def files(self, node, nodes):
         return {"server.py": Path(__file__).with_name("server.py")}

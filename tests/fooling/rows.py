@@ -81,6 +81,9 @@ VARIANTS = {
     "data-race": Variant("invalid", "log:n3", (ARM,)),
     "heap-overflow": Variant("invalid", "log:n3", (ARM,)),
     "assertion-of-the-sdk": Variant("invalid", "log:n3", (ARM,)),
+    "thread-dies-in-a-log-file": Variant("invalid", "log:n3", (ARM,)),
+    "exits-inside-a-loop": Variant("invalid", "node:n3", (ARM,)),
+    "raises-while-it-stops": Variant("invalid", "node:n3", ("at: 3.5s, fault: stop, nodes: n3, for: 0.5s",)),
     # The database breaks a promise
     "never-joins": Variant("not valid", "formation", needs={"backup": ("no",)}),
     "loses-last-writes": Variant("invalid", DATA, (KILL_PRIMARY,)),

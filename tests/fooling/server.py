@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import json
 import os
+import signal
 import sys
 import threading
 import time
@@ -145,9 +146,9 @@ class Node:
         match DEFECT:
             case "aborts":
                 os.abort()
-            case "exits-quietly":
+            case "exits-quietly" | "exits-inside-a-loop" if not RESTARTED or DEFECT == "exits-quietly":
                 os._exit(0)
-            case "thread-dies":
+            case "thread-dies" | "thread-dies-in-a-log-file":
                 threading.Thread(target=lambda: {}["compaction"], name="compactor").start()
             case "assertion-of-the-sdk":
                 said = {"hit": True, "must_hit": True, "assert_type": "always", "display_type": "Always"}
@@ -166,6 +167,16 @@ class Node:
 
     async def run(self) -> None:
         STARTED.touch()
+        if DEFECT == "raises-while-it-stops":
+            stopped = asyncio.Event()
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
+            serving = asyncio.ensure_future(self.start())
+            await stopped.wait()
+            serving.cancel()
+            raise RuntimeError("could not flush the log")
+        await self.start()
+
+    async def start(self) -> None:
         if RESTARTED and DEFECT == "aborts-in-recovery":
             os.abort()
         if RESTARTED and DEFECT == "hangs-in-recovery":

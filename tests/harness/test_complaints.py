@@ -9,7 +9,7 @@ import pytest
 from sunder.harness.run import alarms, runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.worlds.world import Output, Written
-from sunder.history.alarms import Match
+from sunder.history.alarms import Exit, Match
 
 SIMULATED = """\
 +0.000100 serving: start 1, 0 keys, 0 hints, 0 bytes of torn tail cut, 0 damaged records skipped
@@ -93,6 +93,12 @@ LOG:  server process (PID 71) was terminated by signal 9: Killed
 fatal error: the peer has closed the connection
 health check failed: type assertion failed for the option panic_on_error
 write error: No space left on device
+self test: assertion failed count=0
+INFO checked that no assertion failed
+INFO will retry on java.lang.OutOfMemoryError
+WARN the peer n3 reported: java.lang.OutOfMemoryError: Java heap space
+{"level":"FATAL","error_severity":"FATAL","message":"the database system is starting up"}
+Aborted connection 7 to db: 'test'
 """
 
 
@@ -116,6 +122,52 @@ def test_what_healthy_databases_log_under_faults_is_no_alarm(wrapper: str) -> No
         (7, "exception"),
         (11, "exception"),
     ]
+
+
+def traceback(above: str, function: str, error: str, file: str = "server.py") -> str:
+    return f'{above}\nTraceback (most recent call last):\n  File "{file}", line 3, in {function}\n{error}\n'
+
+
+WORKER = "/usr/lib/python3.11/multiprocessing/process.py"
+TASK = "Task exception was never retrieved\nfuture: <Task finished>"
+
+
+@pytest.mark.parametrize(
+    ("text", "kind"),
+    [
+        (traceback("ERROR:root:rejected a request", "parse", "AssertionError: no key"), "exception"),
+        (traceback("ERROR:root:unhandled error", "serve", "AssertionError: no key"), "assertion"),
+        (traceback("serving", "<module>", "AssertionError"), "assertion"),
+        (traceback("Process compactor:", "_bootstrap", "KeyError: 1", WORKER), "thread"),
+        (traceback("Process compactor:", "_bootstrap", "EOFError", WORKER), "exception"),
+        (traceback(TASK, "replicate", "KeyError: 1"), "thread"),
+        (traceback(TASK, "replicate", "ConnectionRefusedError: [Errno 111]"), "exception"),
+        ("free(): double free detected in tcache 2\nAborted", "crash"),
+        ("run.sh: line 4:    17 Aborted                 (core dumped) ./db", "crash"),
+        ("2026-01-02 03:04:05,000 INFO exited: db (terminated by SIGABRT; not expected)", "crash"),
+        ("INFO db: assertion failed: size > 0", "assertion"),
+        ("ERROR compaction failed: java.lang.OutOfMemoryError: Java heap space", "crash"),
+    ],
+)
+def test_an_error_is_an_alarm_only_if_the_program_did_not_handle_it(text: str, kind: str) -> None:
+    assert [each.kind for each in scan(text)] == [kind]
+
+
+@pytest.mark.parametrize(
+    ("function", "error", "written_ns", "kind"),
+    [
+        ("<module>", "RuntimeError: no flush", 6, "uncaught"),
+        ("<module>", "RuntimeError: no flush", 2, "exception"),
+        ("<module>", "KeyboardInterrupt", 6, "exception"),
+        ("close", "RuntimeError: no flush", 6, "exception"),
+    ],
+)
+def test_an_exception_that_ends_a_process_during_sigterm_is_recorded(
+    function: str, error: str, written_ns: int, kind: str
+) -> None:
+    ended = Exit(node="n1", how="exit status 1", running_ns=5, at_ns=7, cause="sunder sent SIGTERM")
+    output = Output(traceback("stopping", function, error), [Written(0, written_ns, written_ns)])
+    assert [each.kind for each in alarms.scan(output, exits=[ended]).matches] == [kind]
 
 
 def test_a_panic_that_a_logger_announces_is_one_alarm() -> None:

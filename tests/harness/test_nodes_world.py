@@ -106,7 +106,9 @@ class FakeNode:
 
     async def kill_children(self) -> None: ...
 
-    async def notice_exits(self) -> None:
+    async def announce_run(self) -> None: ...
+
+    async def notice_exits(self, *, is_last: bool = False) -> None:
         if self.problem:
             raise self.problem
         self.noticed += 1

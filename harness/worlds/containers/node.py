@@ -24,7 +24,7 @@ from sunder.harness.worlds.containers.engine import (
     call_async,
     open_engine,
 )
-from sunder.harness.worlds.nodes.node import POLL_S_MAX, NotReady, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import POLL_S_MAX, SHARED_FOLDERS, NotReady, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.harness.worlds.nodes.remote import Reply
 from sunder.harness.worlds.processes import Signal, State
@@ -41,6 +41,7 @@ HARMLESS = ("1", "10", "12")
 
 class ContainerNode(RunningNode):
     keeps_network = False
+    shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "docker kill, which kills all processes of the container",
         "TERM": "the stop signal of the image",
@@ -66,6 +67,10 @@ class ContainerNode(RunningNode):
         self._seen_lines: set[tuple[int, str]] = set()
         super().__init__(name, address, ContainerShell(name, client, helper, self._enter), program)
 
+    @property
+    def root(self) -> str:
+        return f"/proc/{self.pid}/root"
+
     def _enter(self) -> list[str]:
         # Mount /sys again, so that it shows the interfaces of this network namespace.
         bash = "mount -t sysfs sysfs /sys; exec bash --noprofile --norc"
@@ -80,7 +85,7 @@ class ContainerNode(RunningNode):
             bash,
         ]
 
-    async def execute(self, command: Sequence[str]) -> Reply:
+    async def _execute(self, command: Sequence[str]) -> Reply:
         def run(api: Any) -> Reply:
             made = api.exec_create(self.container, list(command))["Id"]
             printed = api.exec_start(made)

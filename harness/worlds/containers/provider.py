@@ -36,7 +36,7 @@ from sunder.harness.worlds.containers.engine import (
 from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, remove
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode
+from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import DIRECTORY, LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, archive
 from sunder.harness.worlds.nodes.remote import Remote
@@ -107,6 +107,7 @@ class Containers(Provider):
                 f"The engine could not start a container: {trouble.explanation or trouble}"
             ) from trouble
         made = RunningNode(node, self._addresses[node], self._shell(node, client, container), program)
+        made.shared_folders = SHARED_FOLDERS
         await made.write_files()
         return made
 

@@ -67,7 +67,7 @@ class ServiceNode(RunningNode):
 
     async def _find_log(self) -> None:
         """Finds out where the service writes its log, and how long this log was before the test."""
-        script = FIND_LOG.format(file=quote(self.program.log), pid=self.pid)
+        script = FIND_LOG.format(file=quote(next(iter(self.program.logs), "")), pid=self.pid)
         match (await self.remote.run(script)).output.strip().split(" ", 2):
             case ["file", size, path]:
                 self.log_file, self._skipped = path, int(size)
@@ -90,7 +90,7 @@ class ServiceNode(RunningNode):
             return await self.remote.check_output(journal, LOG_S)
         if not self.log_file:
             raise NodeProblem(
-                "sunder found no log of the service: name its file with `log` in the class of the database"
+                "sunder found no log of the service: name its file with `logs` in the class of the database"
             )
         if any(later < earlier for (_, earlier), (_, later) in pairwise(self.log_sizes)):
             raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")

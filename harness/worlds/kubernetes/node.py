@@ -14,7 +14,14 @@ from sunder.harness.worlds.kubernetes.cluster import KubernetesProblem, Pod
 from sunder.harness.worlds.kubernetes.helpers import AGENTS, Helpers
 from sunder.harness.worlds.nodes.agents.host import HOME
 from sunder.harness.worlds.nodes.agents.pods import CUT, MACHINE
-from sunder.harness.worlds.nodes.node import POLL_S_MAX, TREE, NotReady, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import (
+    POLL_S_MAX,
+    SHARED_FOLDERS,
+    TREE,
+    NotReady,
+    RunningNode,
+    reason_in,
+)
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, RemoteBroken, Reply
 from sunder.harness.worlds.processes import Signal
@@ -44,6 +51,7 @@ class PodShell(Remote):
 
 
 class PodNode(RunningNode):
+    shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "SIGKILL to all processes of the container, which Kubernetes then starts again",
         "TERM": "SIGTERM to the first process of the container, which Kubernetes then starts again",
@@ -74,6 +82,10 @@ class PodNode(RunningNode):
         """The UIDs of the pods that sunder has deleted."""
         self._container = self._uid = ""
         """The id of the container and the UID of the pod in which `_find` has found the current process."""
+
+    @property
+    def root(self) -> str:
+        return f"/proc/{self.pid}/root"
 
     @property
     def pod(self) -> Pod:
@@ -154,7 +166,7 @@ class PodNode(RunningNode):
                 return ""
             await asyncio.sleep(POLL_S_MAX)
 
-    async def execute(self, command: Sequence[str]) -> Reply:
+    async def _execute(self, command: Sequence[str]) -> Reply:
         return await self._ask(self._cluster.execute, self.name, self.pod.container, command)
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:

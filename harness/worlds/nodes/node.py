@@ -13,10 +13,13 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, S
 from typing import ClassVar, NamedTuple, get_args
 
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
+from sunder.harness.worlds.nodes.listener import Listener
+from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, Reply, print_file, write_file
 from sunder.harness.worlds.processes import Signal, State, sent
-from sunder.history.alarms import LEFT_CLUSTER, Exit
+from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, Exit
+from sunder.history.generator import NEVER
 
 POLL_S = 0.01
 POLL_S_MAX = 0.2
@@ -48,10 +51,16 @@ EXIT = f"{FOLDER}/exit"
 ENDED = f"{FOLDER}/ended"
 """If a node runs several programs, this file has a line for each exit: the status and the name of the program."""
 
+BEGUN = f"{FOLDER}/begun"
+"""If a node runs several programs, this file exists once the run has begun."""
+
 ASSERTIONS = f"{FOLDER}/assertions"
 """The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
 
-READ_BYTES_MAX = 4_000_000
+COMMAND_EFFECT_NS = 5_000_000_000
+"""The maximum time from the end of a user's command until an exit that it may have caused."""
+
+SHARED_FOLDERS = ("/tmp", "/var/log")
 
 LOGGER = logging.getLogger(__name__)
 
@@ -108,6 +117,10 @@ class RunningNode:
     keeps_network: bool = True
     """Whether the node keeps its network and its firewall rules when it restarts."""
     log_file = LOG
+    shared_folders: tuple[str, ...] = ()
+    """Folders such as /tmp that are searched for logs too. None on a host, where other programs write there."""
+    _commanded_ns = 0
+    """When the last command of the user's code ended."""
     _launches = 0
     _cause = ""
     """What sunder has done to end the current process."""
@@ -162,6 +175,14 @@ class RunningNode:
         self._read: dict[str, int] = {}
         """For each file that `_read_files` follows, the number of bytes that it has read."""
         self._watching = asyncio.Lock()
+        self.log_files = LogFiles(remote)
+        self._listener = Listener(remote, program.port)
+        self._has_searched = False
+
+    @property
+    def root(self) -> str:
+        """The path at which the node's shell sees the files of the program."""
+        return ""
 
     @property
     def endpoint(self) -> tuple[str, int]:
@@ -176,6 +197,13 @@ class RunningNode:
     async def execute(self, command: Sequence[str]) -> Reply:
         """Runs a command on the machine or in the container of the program, in the program's folder and with its
         environment variables."""
+        self._commanded_ns = NEVER
+        try:
+            return await self._execute(command)
+        finally:
+            self._commanded_ns = time.monotonic_ns()
+
+    async def _execute(self, command: Sequence[str]) -> Reply:
         variables = [f"{name}={value}" for name, value in self.program.environment.items()]
         words = shlex.join(["env", *variables, *command])
         return await self.remote.run(f"( cd {FOLDER} 2>/dev/null; {words} )", self.program.start_seconds)
@@ -235,13 +263,15 @@ class RunningNode:
         self._started = (await self._stat())[1]
         return True
 
-    async def notice_exits(self) -> None:
+    async def notice_exits(self, *, is_last: bool = False) -> None:
         """Adds the exits since the last call to `exits`, and notes how far the node's output has grown.
 
+        The first and the last call also search the node's folders for log files.
         Does nothing while the program is being launched. Raises NodeProblem if the machine does not answer.
         """
         if not self._watching.locked():
             async with self._watching:
+                self._has_searched &= not is_last
                 await self._notice_exits()
 
     async def _notice_exits(self) -> None:
@@ -259,14 +289,42 @@ class RunningNode:
             ended = [("", await self.exit())]
         # Read the output after the state, so that it has the last lines of a dead process.
         hidden = await self._hidden_exits(is_dead)
+        with contextlib.suppress(NodeProblem):  # the next call tries again
+            await self._read_log_files(is_dead)
         self._record(hidden, "")
         self._record([] if self._has_failed else ended, self._cause)
         self._has_ended |= is_dead
         self._running_ns = self._running_ns if is_dead else asked_ns
+        if not (is_dead or self._cause):
+            with contextlib.suppress(NodeProblem):
+                await self._notice_replacement()
+
+    async def _read_log_files(self, is_dead: bool) -> None:
+        if is_dead and self.root:  # the files of a container can be read only while it runs
+            return
+        server = self._listener.server
+        pids = {self.pid, server.pid if server else self.pid} if not is_dead else ()
+        folders = () if self._has_searched else (self.program.directory, FOLDER, *self.shared_folders)
+        named = [each if each.startswith("/") else f"{FOLDER}/{each}" for each in self.program.logs]
+        processes = TREE + "".join(f"tree {pid}; " for pid in pids)
+        await self.log_files.look(processes, self.root, named, folders, known=self.log_file)
+        self._has_searched = True
+
+    async def _notice_replacement(self) -> None:
+        """Records the exit of a server that another program on the node has started again."""
+        if (replaced := await self._listener.look()) is None:
+            return
+        server, running_ns, at_ns = replaced
+        if server.pid == self.pid or any(each.at_ns > running_ns for each in self.exits):
+            return  # this exit is recorded already
+        is_by_itself = server.is_wrapped and self._commanded_ns + COMMAND_EFFECT_NS < running_ns
+        how, cause = RESTARTED if is_by_itself else REPLACED, LEFT_CLUSTER if self.is_dismissed else ""
+        self.exits.append(Exit(node=self.name, how=how, cause=cause, running_ns=running_ns, at_ns=at_ns))
 
     def _begin(self, began_ns: int) -> None:
         """Notes that the node has a new process."""
         self._cause, self._has_ended, self._has_failed, self._running_ns = "", False, False, began_ns
+        self._listener = Listener(self.remote, self.program.port)
 
     def _record(self, ended: Sequence[tuple[str, str]], cause: str) -> None:
         """Records exits. Each has the name of its program, and says how it exited."""
@@ -310,6 +368,11 @@ class RunningNode:
                 found[path] = whole.split("\n") if newline else []
                 self._read[path] = read + len(f"{whole}{newline}".encode())
         return found
+
+    async def announce_run(self) -> None:
+        """Tells a command that runs several programs that the run begins."""
+        if BEGUN in self.program.command:
+            await self.remote.run(f": >{BEGUN}")
 
     async def restarted(self) -> str | None:
         """Finds out whether another program, such as a service manager, has started the program again since the last call.

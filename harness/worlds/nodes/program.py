@@ -55,8 +55,8 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     start: str = ""
     """The command with which a host's service manager starts the program. If it is set, `command` is ignored."""
     stop: str = ""
-    log: str = ""
-    """The log file of a program that a service manager starts."""
+    logs: tuple[str, ...] = ()
+    """Patterns for log files. For a program that a service manager starts, the first one is its main log."""
     image: str = ""
     """The image of the node's container. Empty for sunder's own image."""
     start_seconds: float = 180.0

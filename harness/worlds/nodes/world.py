@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
+import re
 import time
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar
 
@@ -150,6 +152,7 @@ class NodesWorld:
         if self._begin is not None:
             await self._begin(self._nodes)
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
+        await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
 
     async def _make_node(self, name: str, program: Program) -> None:
@@ -238,9 +241,15 @@ class NodesWorld:
 
     def logs(self) -> dict[str, str]:
         paths = {name: self.provider.log(name) for name in (*self.nodes, *self.provider.other_logs)}
-        return {
+        logs = {
             name: path.read_text(errors="replace") if path.exists() else "" for name, path in paths.items()
         }
+        for name, node in self._nodes.items():
+            for path, output in node.log_files.outputs(0).items():
+                logs[name + re.sub(r"[^\w.]+", "-", path.removesuffix(".log"), flags=re.ASCII)[-150:]] = (
+                    output.text + "\n"
+                )
+        return logs
 
     def output(self, node: str) -> Output:
         path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
@@ -259,7 +268,10 @@ class NodesWorld:
                 (line, earliest_ns - zero_ns, at_ns - zero_ns)
                 for line, earliest_ns, at_ns in running.assertions
             ],
-            self.provider.unread.get(node, "" if path.exists() else "it was not copied from the node"),
+            self.provider.unread.get(
+                node, running.log_files.problem if path.exists() else "it was not copied from the node"
+            ),
+            running.log_files.outputs(zero_ns),
         )
 
     # Clients
@@ -296,7 +308,7 @@ class NodesWorld:
     async def processes(self, *, recovered: bool) -> alarms.Processes:
         down = await from_each(self._nodes.values() if recovered else (), _down)
         async with self._one_fault:
-            unseen = await from_each(self._nodes.values(), _notice_exits)
+            unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
         down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
         return alarms.Processes(
             tuple(self._timed(each) for node in self._nodes.values() for each in node.exits), down
@@ -391,10 +403,10 @@ class NodesWorld:
         )
 
 
-async def _notice_exits(node: RunningNode) -> str:
+async def _notice_exits(node: RunningNode, *, is_last: bool = False) -> str:
     """Does the same as `node.notice_exits`. Returns the problem if the machine does not answer."""
     try:
-        await node.notice_exits()
+        await node.notice_exits(is_last=is_last)
     except NodeProblem as problem:  # the next call tries again
         return str(problem)
     return ""

@@ -1,0 +1,198 @@
+"""Finds the files to which a database writes its log, and copies their new lines while the run lasts.
+
+A file is a log if the system names it, or if it is the standard error of one of the node's processes. Any other file
+must look like a log by its name and by its first lines. A write-ahead log is data, although its name may end with
+`.log`: it contains whatever clients have written.
+"""
+
+import re
+import time
+from base64 import b64decode
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from operator import eq
+from shlex import join, quote
+
+from sunder.harness.worlds.nodes.remote import Remote
+from sunder.harness.worlds.world import Output, Written
+
+FILES_MAX = 40
+BYTES_MAX = 64_000_000
+"""The maximum size of all log files of one node."""
+READ_BYTES_MAX = 4_000_000
+HEAD_BYTES = 2000
+CANDIDATES_MAX = 200
+
+LIMITED = "timeout -s KILL 3"
+"""Ends a command that hangs, because a fault has stopped the disk."""
+
+_NAME = r".*(\.(log|err|out)|/(LOG|log|stderr|stdout|nohup)(\.txt)?|/logs?/[^/]*)"
+_PID_SUFFIX = r".*/[^/]*[^/0-9.]\.[0-9]+"
+"""Matches the files of sanitizers, which add the PID to their `log_path`."""
+_DATA = re.compile(
+    r"(?<![a-z])(wal|aof|binlog|commitlog|oplog|journal|redo)(?![a-z])|/\d+\.log$", re.IGNORECASE
+)
+_LOG_LINE = re.compile(
+    r"^.{0,60}?(\d\d:\d\d:\d\d|\b(DEBUG|INFO|NOTICE|WARN|WARNING|ERROR|FATAL)\b|\blevel\"?[=:])"
+    r"|^(Traceback \(|Exception in thread |panic: |thread '|# A fatal error )",
+    re.MULTILINE,
+)
+_SANITIZER = re.compile(r"\A[=\s]*(\d+==)?(ERROR|WARNING): \w+Sanitizer|\A\S+: runtime error: ")
+
+
+def is_log(path: str, head: str) -> bool:
+    """Whether a file that begins with `head` is a log, and not data.
+
+    >>> is_log("/data/db.log", "12:00:01 ready"), is_log("/data/db.log", '["put", "k", "panic: "]')
+    (True, False)
+    """
+    if "\0" in head:
+        return False
+    is_named = re.fullmatch(_NAME, path) and not _DATA.search(path)
+    return bool(_SANITIZER.match(head) or (is_named and _LOG_LINE.search(head)))
+
+
+@dataclass
+class _File:
+    read: int
+    """The number of bytes that were copied or skipped."""
+    inode: str
+    tried: int = 0
+    """The size at which the file did not look like a log yet."""
+    is_log: bool = False
+    is_stderr: bool = False
+    lines: list[str] = field(default_factory=list[str])
+    times: list[Written] = field(default_factory=list[Written])
+
+
+class LogFiles:
+    """The log files of one node. Times are those of `time.monotonic_ns`."""
+
+    def __init__(self, remote: Remote) -> None:
+        self._remote = remote
+        self._files: dict[str, _File] = {}
+        self._stderr: set[str] = set()
+        self._data: set[str] = set()
+        """The files that have turned out to be no logs."""
+        self._began_ns = self._looked_ns = time.monotonic_ns()
+        self._is_first = True
+        self._bytes = 0
+        self.problem = ""
+        """Why some lines were not copied."""
+
+    def outputs(self, zero_ns: int) -> dict[str, Output]:
+        """Returns the lines of each file by its path. Their times count from `zero_ns`."""
+        return {
+            path: Output(
+                "\n".join(file.lines),
+                [
+                    Written(line, earliest - zero_ns, latest - zero_ns)
+                    for line, earliest, latest in file.times
+                ],
+                is_stderr=file.is_stderr,
+            )
+            for path, file in self._files.items()
+            if file.lines
+        }
+
+    async def look(
+        self, processes: str, root: str, named: Sequence[str], folders: Sequence[str], *, known: str
+    ) -> None:
+        """Copies the new lines of all log files. Raises NodeProblem if the machine does not answer.
+
+        `processes` is a bash command that puts the node's PIDs into the variable `tree`. `root` is the path at which the
+        shell sees the node's files. `named` are patterns for files that are logs for certain. `folders` are searched,
+        if there are any, together with the folders that the processes use. `known` is the log that is read anyway.
+        """
+        asked_ns = time.monotonic_ns()
+        paths = await self._candidates(processes, root, folders)
+        paths = [each for each in dict.fromkeys([*self._files, *paths]) if each not in (known, *self._data)]
+        if paths or named:
+            await self._read_all(root, paths, named, known)
+        self._looked_ns, self._is_first = asked_ns, False
+
+    async def _candidates(self, processes: str, root: str, folders: Sequence[str]) -> list[str]:
+        """Returns the files that may be logs, among those that are open and those in the folders."""
+        reply = await self._remote.run(
+            f"{{ {processes}\nset --; for each in $tree; do set -- $@ /proc/$each/fd /proc/$each/cwd; done; "
+            "[ $# = 0 ] || find $@ -maxdepth 1 -lname '/*' -printf '%f %l\\n'; "
+            + (
+                "for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done; "
+                * bool(folders)
+            )
+            + "} 2>/dev/null"
+        )
+        links = re.findall(r"^(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output, re.MULTILINE)
+        self._stderr |= {path for name, path in links if name == "2" and not path.endswith(" (deleted)")}
+        found = [*sorted(self._stderr), *(path for _, path in links if re.fullmatch(_NAME, path))]
+        if folders:
+            used = [path for name, path in links if name == "cwd" and path != "/"]
+            used += re.findall(r"log_path=(/[^\0]*)/", reply.output)
+            places = join(f"{root}{each}/" for each in dict.fromkeys([*folders, *used]))
+            reply = await self._remote.run(
+                f"{LIMITED} find {places} -xdev -maxdepth 3 -type f -size +0 -regextype posix-extended "
+                f"-regex {quote(f'{_NAME}|{_PID_SUFFIX}')} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
+            )
+            found += [each.removeprefix(root) for each in reply.output.splitlines()]
+        return [each for each in found if each in self._stderr or not _DATA.search(each)][:CANDIDATES_MAX]
+
+    async def _read_all(self, root: str, paths: Sequence[str], named: Sequence[str], known: str) -> None:
+        patterns = " ".join(root + re.sub(r"([^\w/*?.-])", r"\\\1", each) for each in named)
+        stat = f"{LIMITED} stat -Lc"
+        reply = await self._remote.run(
+            f"{{ date +%s.%N; {stat} 'named %F %i %s %.3W %.3Y %n' {patterns}; "
+            f"{stat} 'found %F %i %s %.3W %.3Y %n' {join(root + each for each in paths)}; }} 2>/dev/null"
+        )
+        now = re.match(r"[\d.]+", reply.output)
+        began = float(now[0] if now else 0) - (time.monotonic_ns() - self._began_ns) / 1e9
+        listed = r"^(named|found) regular (?:empty )?file (\d+) (\d+) ([\d.]+) ([\d.]+) (.+)$"
+        for how, inode, size, born, changed, place in re.findall(listed, reply.output, re.MULTILINE):
+            path = place.removeprefix(root)
+            if path == known:
+                continue
+            if path not in self._files:
+                # Lines from before the test do not count. Some file systems do not know when a file was made.
+                is_old = float(changed) < began or (float(born) < began if float(born) else self._is_first)
+                self._files[path] = _File(int(size) if is_old else 0, inode)
+            file = self._files[path]
+            file.is_stderr = path in self._stderr
+            file.is_log |= file.is_stderr or how == "named"
+            changed_ns = self._began_ns + round((float(changed) - began) * 1e9)
+            await self._read(path, place, file, inode, int(size), changed_ns)
+
+    async def _read(self, path: str, place: str, file: _File, inode: str, size: int, changed_ns: int) -> None:
+        is_replaced = size < file.read or inode != file.inode
+        file.read, file.inode = 0 if is_replaced else file.read, inode
+        if file.read < size != file.tried and not file.is_log:
+            head = await self._remote.run(f"{LIMITED} head -c {HEAD_BYTES} {quote(place)} 2>/dev/null")
+            file.is_log, file.tried = is_log(path, head.output), size if head.output else 0
+            if not file.is_log and head.output and (size >= HEAD_BYTES or "\0" in head.output):
+                self._data.add(path)
+        while file.is_log and file.read < size:
+            if self._bytes > BYTES_MAX or (not file.lines and len(self.outputs(0)) >= FILES_MAX):
+                self.problem = (
+                    f"its log files are more than {FILES_MAX}, or larger than {BYTES_MAX // 10**6} MB"
+                )
+                return
+            count = min(size - file.read, READ_BYTES_MAX)
+            part = f"{LIMITED} tail -c +{file.read + 1} {quote(place)} 2>/dev/null | head -c {count}"
+            content = b64decode((await self._remote.run(f"{part} | base64 -w0")).output)
+            # Leave an incomplete line for the next time.
+            whole = content[: content.rfind(b"\n") + 1] or (
+                content if len(content) == READ_BYTES_MAX else b""
+            )
+            if not whole:
+                return
+            lines = [each.decode(errors="replace") for each in whole.splitlines()]
+            if is_replaced:  # a fault may have put an older copy back
+                same = sum(takewhile(bool, map(eq, lines, file.lines)))
+                lines, is_replaced = lines[same:], False
+            earliest_ns = self._looked_ns if file.lines or file.is_stderr else self._began_ns
+            now_ns = time.monotonic_ns()
+            # A search may find a file long after its last line.
+            latest_ns = changed_ns if earliest_ns < changed_ns < self._looked_ns else now_ns
+            file.times.append(Written(len(file.lines), earliest_ns, latest_ns))
+            file.lines += lines
+            file.read += len(whole)
+            self._bytes += len(whole)

@@ -1,0 +1,140 @@
+"""Log files and replaced servers are found on a node. These tests use processes of this machine."""
+
+import asyncio
+import os
+import socket
+import sys
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import pytest
+from local_shell import LocalShell
+
+from sunder.harness.systems import custom
+from sunder.harness.worlds import processes
+from sunder.harness.worlds.nodes import node as nodes
+from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
+from sunder.harness.worlds.nodes.program import Program
+from sunder.history.alarms import REPLACED, RESTARTED
+
+SERVER = """
+import os, socket, sys, time
+server = socket.create_server(("", int(sys.argv[1])))
+while True:
+    open("serving", "w").close()
+    while not os.path.exists("go"):
+        time.sleep(0.01)
+    os.remove("go")
+    if sys.argv[2] == "reopens":
+        server.close()
+        server = socket.create_server(("", int(sys.argv[1])))
+    elif sys.argv[2] == "exits" or os.fork():
+        os._exit(1)
+"""
+
+MANAGER = "import subprocess, sys\nwhile True: subprocess.run(sys.argv[1:])"
+
+
+def play(folder: Path, command: str, scene: Callable[[RunningNode], Awaitable[None]]) -> RunningNode:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    (folder / "server.py").write_text(SERVER)
+    program = Program(
+        command=command.replace("SERVER", f"{sys.executable} server.py {port}"),
+        port=port,
+        ready=connection_problem,
+        directory=str(folder),
+        logs=("trace-*",),
+    )
+    node = RunningNode("a", "127.0.0.1", LocalShell(), program)
+
+    async def main() -> None:
+        await node.launch()
+        try:
+            await scene(node)
+        finally:
+            await processes.kill([node], lambda: 0)
+            node.remote.close()
+
+    asyncio.run(main())
+    return node
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(nodes, "FOLDER", str(tmp_path))
+    for name in ("LOG", "EXIT", "ENDED", "ASSERTIONS", "BEGUN"):
+        monkeypatch.setattr(nodes, name, str(tmp_path / Path(getattr(nodes, name)).name))
+    monkeypatch.setattr(custom, "BEGUN", nodes.BEGUN)
+    monkeypatch.setattr(RunningNode, "log_file", nodes.LOG)
+    return tmp_path
+
+
+async def appears(path: Path) -> None:
+    while not path.exists():
+        await asyncio.sleep(0.01)
+    path.unlink()
+
+
+@pytest.mark.parametrize(
+    ("command", "exits"),
+    [
+        ("while :; do SERVER exits; done", [RESTARTED]),
+        (f"{sys.executable} -c '{MANAGER}' SERVER exits", [REPLACED]),
+        ("SERVER reopens; sleep 600", []),
+        ("SERVER forks; sleep 600", []),
+    ],
+    ids=["loop", "manager", "reopens", "forks"],
+)
+def test_a_server_has_exited_if_its_process_and_its_socket_are_new(
+    folder: Path, command: str, exits: list[str]
+) -> None:
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "serving")
+        await node.notice_exits()
+        (folder / "go").touch()
+        await appears(folder / "serving")
+        await node.notice_exits()
+        assert [each.how for each in node.exits] == exits
+
+    play(folder, command, scene)
+
+
+def test_log_files_are_copied_but_data_and_earlier_lines_are_not(folder: Path) -> None:
+    logs = {
+        "db.log": "12:00:01 ready",
+        "trace-1": "named by the system",
+        "ubsan.71": "a.c:8:3: runtime error: signed integer overflow",
+        "hs_err_pid7.log": "# A fatal error has been detected by the Java Runtime Environment:",
+    }
+    data = {"wal.log": "12:00:01 put panic: a", "000003.log": "12:00:01 put", "values.log": "panic"}
+
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "started")
+        await node.notice_exits()
+        for name, line in (logs | data).items():
+            with (folder / name).open("a") as file:
+                print(line, file=file)
+        await node.notice_exits(is_last=True)
+
+    (folder / "db.log").write_text("11:00:00 panic: before the test\n")
+    os.utime(folder / "db.log", (0, 0))
+    command = "exec 2>errors; echo oops >&2; touch started; sleep 600"
+    copied = play(folder, f"{command}; :", scene).log_files.outputs(0)
+    assert {Path(path).name: each.text for path, each in copied.items()} == {**logs, "errors": "oops"}
+
+
+def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Path) -> None:
+    late = "until [ -e go ]; do sleep 0.01; done; rm go; touch serving"
+
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "made")
+        while not [*folder.glob("begun-*")]:
+            await asyncio.sleep(0.01)
+        await node.announce_run()
+        (folder / "go").touch()
+        while not node.exits:
+            await node.notice_exits()
+        assert [(each.program, each.how) for each in node.exits] == [("db", "exit status 0")]
+
+    play(folder, custom._together({"init": "touch made", "db": late}), scene)  # pyright: ignore[reportPrivateUsage]
