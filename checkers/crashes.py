@@ -133,6 +133,10 @@ class _Node:
         alarm = _alarm_before(ended, said)
         if _is_caused(self._history, ended, alarm):
             self._caused += 1
+            if "SIGTERM" in ended.cause and ended.how not in ("exit status 0", UNSEEN, *FROM_OUTSIDE):
+                self.unjudged.append(
+                    f"{self._node} answered SIGTERM with {ended.how}{logs.when(ended.at_ns)}"
+                )
         elif window is not None:
             self.excepted.append(f"an exit of {self._node}, {window}")
         elif ended.how == REPLACED:  # if it has crashed, `logs` reports the alarm

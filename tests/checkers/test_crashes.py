@@ -175,3 +175,9 @@ def test_an_uncaught_exception_during_sigterm_is_a_crash() -> None:
 def test_the_notice_of_a_shell_is_expected_if_the_exit_is(text: str, valid: Valid) -> None:
     found = verdicts(run([ended(3, 134)], [logged(3, text, "expected"), logged(3, "Aborted")], FILLED, FULL))
     assert [each.valid for each in found] == [valid, valid]
+
+
+def test_an_error_status_after_sigterm_is_mentioned_but_is_no_crash() -> None:
+    crashes, _ = verdicts(run([ended(3, 70, "SIGTERM")]))
+    assert crashes.valid == "valid"
+    assert "n1 answered SIGTERM with exit status 70" in str(crashes.not_judged)
