@@ -131,6 +131,8 @@ class _Node:
         said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
         window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
         alarm = _alarm_before(ended, said)
+        if ended.how == RESTARTED and alarm and alarm.kind == "last" and (how := _signal_in(alarm)):
+            ended = msgspec.structs.replace(ended, how=how)
         if _is_caused(self._history, ended, alarm):
             self._caused += 1
             if "SIGTERM" in ended.cause and ended.how not in ("exit status 0", UNSEEN, *FROM_OUTSIDE):
@@ -143,9 +145,6 @@ class _Node:
             self.unjudged.append(
                 f"the server on {self._node} was replaced{logs.when(ended.at_ns)}, perhaps on purpose"
             )
-        elif ended.how == RESTARTED and alarm and alarm.kind == "last" and _was_killed(alarm):
-            hint = "something else has killed it"
-            self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({ended.how}): {hint}")
         elif ended.how in FROM_OUTSIDE and (alarm is None or alarm.kind == "last"):
             how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
             self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({how}): {hint}")
@@ -164,10 +163,13 @@ class _Node:
         return met(name, "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]))
 
 
-def _was_killed(last: Match) -> bool:
-    """Whether a wrapper says that its child died of SIGKILL or SIGTERM."""
-    said = r"(^|\d )(Killed|Terminated)($|  )|terminated by SIG(KILL|TERM)"
-    return any(re.search(said, line) for line in (last.text, *last.trace))
+def _signal_in(last: Match) -> str:
+    """Returns the exit status if a wrapper says that its child died of SIGKILL or SIGTERM. Otherwise, returns ""."""
+    for how, word, name in ((KILLED, "Killed", "SIGKILL"), (TERMINATED, "Terminated", "SIGTERM")):
+        said = rf"(^|\d ){word}($|  )|terminated by {name}"
+        if any(re.search(said, line) for line in (last.text, *last.trace)):
+            return how
+    return ""
 
 
 def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
@@ -211,9 +213,9 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
     for op in history.nemesis:
         is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
         if op.f in ("custom", "end-custom") and op.possible and is_near:
-            clean = ("exit status 0", "", UNSEEN) if expected.family_of(op) in stopping else ()
+            clean = ("exit status 0", "", UNSEEN, RESTARTED) if expected.family_of(op) in stopping else ()
             is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
-            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, RESTARTED, *clean):
+            if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
                 return True
     return False
 

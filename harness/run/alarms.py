@@ -226,7 +226,7 @@ class _Log:
         if self._strict and _OF_STORE.search(text):
             return "crash"
         found: Iterator[Alarm] = (kind for kind, pattern in _ALARMS.items() if pattern.search(text))
-        return next(found, "exception" if _EXCEPTION.match(text) else None)
+        return next(found, None) or ("exception" if _EXCEPTION.match(text) else None)
 
     def _block(self, first: int) -> tuple[list[str], int]:
         """Returns the lines of the report that begins here, and the index of the line after it.

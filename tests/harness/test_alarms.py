@@ -146,6 +146,12 @@ def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path)
         return {"image": node_image(), "restart": "always", "entrypoint": ["python3", "-c", SERVER, *words]}
 
     services = {"a": service("-", "none"), "b": service("a", "exits"), "c": service("a", "alarms")}
+    for name, defect, script in (
+        ("d", "exits", 'while :; do "$$@"; done'),
+        ("e", "alarms", '"$$@" 2>/tmp/errors'),
+    ):
+        services[name] = service("a", defect)
+        services[name]["entrypoint"][:0] = ["sh", "-c", script, "sh"]
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump({"services": services}))
     schedule = [{"at": "3s", "fault": "kill", "nodes": "c", "for": "500ms"}]
     result = sunder.run(
@@ -153,5 +159,7 @@ def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path)
     )
     assert broken(result) == {
         "node:b": ["Crash: b exited"],
+        "node:d": ["Crash: d exited"],
+        "log:e": ["assertion/The log has no gaps", "thread/KeyError: 'a gap'"],
         "log:c": ["assertion/The log has no gaps", "thread/KeyError: 'a gap'"],
     }

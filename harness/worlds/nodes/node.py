@@ -59,6 +59,8 @@ ASSERTIONS = f"{FOLDER}/assertions"
 
 COMMAND_EFFECT_NS = 5_000_000_000
 """The maximum time from the end of a user's command until an exit that it may have caused."""
+_STOPPING = re.compile(r"kill|stop|start|shutdown|quit|reload|ctl\b|\bsvc?\b", re.IGNORECASE)
+"""Matches the commands that may end a server."""
 
 SHARED_FOLDERS = ("/tmp", "/var/log")
 
@@ -120,7 +122,7 @@ class RunningNode:
     shared_folders: tuple[str, ...] = ()
     """Folders such as /tmp that are searched for logs too. None on a host, where other programs write there."""
     _commanded_ns = 0
-    """When the last command of the user's code ended."""
+    """When the last command of the user ended that may end the server."""
     _launches = 0
     _cause = ""
     """What sunder has done to end the current process."""
@@ -197,6 +199,8 @@ class RunningNode:
     async def execute(self, command: Sequence[str]) -> Reply:
         """Runs a command on the machine or in the container of the program, in the program's folder and with its
         environment variables."""
+        if not _STOPPING.search(shlex.join(command)):
+            return await self._execute(command)
         self._commanded_ns = NEVER
         try:
             return await self._execute(command)
