@@ -8,6 +8,7 @@ import re
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.outcomes.database import Bug
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
+from sunder.harness.report.results import is_alarm
 from sunder.harness.report.wording import count, cut, listed
 from sunder.history.limits import printable
 
@@ -76,8 +77,15 @@ def rest(s: Summary) -> str:
 
 
 def title(bug: Bug) -> str:
-    """Returns the short name of a bug, such as `Lost copy`."""
-    words = cut(bug.sentence.partition(": ")[0], TITLE_MAX)
+    """Returns the short name of a bug, such as `Lost copy`. The name of an alarm says where it was raised.
+
+    >>> title(Bug(id="", sentence="Crash: n1 exited", failure="logs/crash/ring.Own, ring.Add/etcd"))
+    'Crash: ring.Own'
+    """
+    words = bug.sentence.partition(": ")[0]
+    if is_alarm(bug.failure) and (origin := bug.failure.split("/")[2:3]):
+        words += f": {origin[0].partition(', ')[0]}"
+    words = cut(words, TITLE_MAX)
     return f"{words[:1].upper()}{words[1:]}"
 
 
