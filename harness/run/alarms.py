@@ -185,8 +185,10 @@ class _Log:
             return "disk"
         if self._strict and _OF_STORE.search(text):
             return "crash"
-        found: Iterator[Alarm] = (kind for kind, pattern in _ALARMS.items() if pattern.search(text))
-        return next(found, "exception" if _EXCEPTION.match(text) else None)
+        for kind, pattern in _ALARMS.items():
+            if pattern.search(text):
+                return kind
+        return "exception" if _EXCEPTION.match(text) else None
 
     def _block(self, first: int) -> tuple[list[str], int]:
         """Returns the lines of the report that begins here, and the index of the line after it.
