@@ -131,10 +131,15 @@ def _informs(op: Operation) -> bool:
 
 def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | None:
     """Returns the only node without whose answers there is no anomaly. At least two other nodes must have answered
-    after the first anomaly began, because of two nodes, either may be the wrong one."""
+    after the first anomaly began, because of two nodes, either may be the wrong one. No node differs if all of them
+    lack the same write at the end."""
     begin = min(first.proof, default=0)
     answering = {op.node for op in history.client if op.node and op.index >= begin and _informs(op)}
-    if len(answering) < 3:
+    last = [op for op in history.client if op.type == "ok" and op.key == first.key and op.meta.get("final")]
+    is_lost_everywhere = first.kind in LOST and len({op.node for op in last}) > 1 == len(
+        {repr(op.value) for op in last}
+    )
+    if len(answering) < 3 or is_lost_everywhere:
         return None
     suspects: list[str] = []
     for node in sorted(answering):

@@ -20,6 +20,12 @@ SABOTAGES = {
 
 ADDRESSES = {}
 
+WRAPPERS = {
+    "thread-dies-in-a-log-file": "exec {} >>/tmp/output 2>&1",
+    "exits-inside-a-loop": "while :; do {}; done",
+}
+"""Commands around the server that hide its defect."""
+
 
 class Refused(Exception):
     """The database has refused a write."""
@@ -109,7 +115,8 @@ class Database(sunder.System):
 
     def command(self, node, nodes):
         ADDRESSES[node.name] = node.address
-        return f"python3 server.py {nodes[0].address} {node.address} {self.data} {self.defect}"
+        server = f"python3 server.py {nodes[0].address} {node.address} {self.data} {self.defect}"
+        return WRAPPERS.get(self.defect, "{}").format(server)
 
     def files(self, node, nodes):
         return {"server.py": Path(__file__).with_name("server.py")}
