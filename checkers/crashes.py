@@ -12,7 +12,7 @@ import msgspec
 
 from sunder.checkers import expected, logs
 from sunder.checkers.expected import Window
-from sunder.checkers.faults import evidence
+from sunder.checkers.faults import evidence, family_of
 from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.verdict import (
     Anomaly,
@@ -178,6 +178,8 @@ def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
 
 
 def _is_expected(ended: Exit, window: Window, said: list[Match]) -> bool:
+    if FATAL_SIGNALS.get(ended.how, "SIGABRT") != "SIGABRT":  # no program gives up with a segmentation fault
+        return False
     return window.overlaps(ended.running_ns, ended.at_ns) and any(
         window.is_named_in(each.text) and _may_be_between(each, window.begin_ns, ended.at_ns) for each in said
     )
@@ -213,7 +215,7 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
     for op in history.nemesis:
         is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
         if op.f in ("custom", "end-custom") and op.possible and is_near:
-            clean = ("exit status 0", "", UNSEEN, RESTARTED) if expected.family_of(op) in stopping else ()
+            clean = ("exit status 0", "", UNSEEN, RESTARTED) if family_of(op) in stopping else ()
             is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
             if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
                 return True

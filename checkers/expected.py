@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.faults import description, evidence, seen_after, struck
+from sunder.checkers.faults import description, evidence, family_of, seen_after, struck
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
@@ -71,10 +71,6 @@ def starts(history: History, node: str) -> Iterator[Operation]:
         before: Any = evidence(op).get("before")
         if op.f in STARTS and isinstance(before, dict) and cast("dict[str, Any]", before).get(node) == "dead":
             yield op
-
-
-def family_of(fault: Operation) -> str:
-    return str(fault.invoke.meta.get("family"))
 
 
 def nodes_hit(fault: Operation, nodes: tuple[str, ...]) -> list[str]:

@@ -15,6 +15,7 @@ from sunder.history.history import History, Operation
 from sunder.history.op import LEFT_OUT, NEMESIS, Op
 
 UNCHANGED = "nothing changed"
+UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
 UNSEEN = "its probes showed no effect"
 NO_PACKETS = (
     "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
@@ -105,6 +106,11 @@ class Faults:
             judged=bool(proofs),
             evidence={"families": families, "inert": inert, **missed},
             proofs=proofs,
+            not_judged=[
+                f"whether {each.obligation} had an effect, because the fault has no `observe` that shows its end"
+                for each in proofs
+                if each.text == UNOBSERVED
+            ],
         )
 
 
@@ -113,6 +119,9 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     name = f"fault:{family}"
     if early := next(_early_ends(history, family), ""):
         return unmet(name, early)
+    for op in history.nemesis if family in ("kill", "stop") else ():
+        if description(op).get("upgraded") and UNCONFIRMED in seen_after(op):
+            return unmet(name, str(seen_after(op)[UNCONFIRMED]))
     if not seen["verified"]:
         return unmet(name, f"not tested: {family} ({_summary(seen)})")
     if missed and history.header.config.get("faults"):
@@ -161,9 +170,24 @@ def faults_without_effect(history: History) -> dict[int, str]:
         and (
             why := _why_no_effect(op, evidence(op), after.get(op.index))
             or _bypassed(history, position)
+            or _without_clients(history, position)
             or _too_late(history, op)
         )
     }
+
+
+def _without_clients(history: History, position: int) -> str:
+    """Says that clients were cut off from nodes that none of them used, for example because they follow the leader."""
+    fault = history.nemesis[position]
+    if fault.f != "cut-off-clients" or history.header.world == "sim":
+        return ""
+    end = _successor(history, position)
+    during = (
+        history.events[index]
+        for index in range(fault.index, end.end if end and end.type == "ok" else len(history))
+    )
+    is_used = any(isinstance(event.process, int) and event.node in _nodes(fault) for event in during)
+    return "" if is_used else f"no client used {', '.join(_nodes(fault))} during this time"
 
 
 def _too_late(history: History, fault: Operation) -> str:
@@ -500,7 +524,7 @@ def _healed(history: History, family: str) -> Proof:
             return unmet(name, problems[-1])
     kinds = [SHOWN[f] for f in dict.fromkeys(f for f, _ in last)]
     if kinds == [SHOWN["end-custom"]] and not any(map(_seen_before, heals_of(history, family))):
-        return met(name, "`heal` ran without an error; no `observe` shows its effect")
+        return met(name, UNOBSERVED)
     return met(name, "; ".join(kinds) or "no fault of this family needed a heal")
 
 

@@ -46,6 +46,10 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """The nodes that returned their marker, but did not accept a write, each with its error."""
     unreached: tuple[str, ...] = ()
     """The nodes to which no client connected, although a client was opened for each of them."""
+    following: tuple[str, ...] = ()
+    """The nodes that named another node as their leader."""
+    unanswered: bool = False
+    """Whether no marker could be written because no node answered."""
 
     def problem(self) -> str:
         """Says why the cluster has not formed. Returns "" if nothing shows this."""
@@ -129,11 +133,25 @@ def _proof(history: History) -> Proof:
             f"the cluster never formed: {', '.join(alone)} never returned data that came through another node. "
             "Check how the nodes find each other",
         )
+    if len(formed.saw) == 1 and not _shows_standbys(history, formed, later):
+        return unmet(
+            name,
+            f"only {formed.writer} ever served clients, so nothing shows that {', '.join(formed.standbys)} joined it. "
+            "Let `leader` return the name of the leader on every node, or inject a fault that makes another node take over",
+        )
+    if formed.unanswered and not linked:
+        return unmet(name, f"no node accepted a write before the first fault ({formed.unmarked})")
     if formed.saw:
         return met(name, formed.summary() + "; this held again at the end" * bool(later))
     if linked:
         return met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
     return met(name, f"{weaker}, {ONLY_OPEN}")
+
+
+def _shows_standbys(history: History, formed: Formed, later: list[Formed]) -> bool:
+    """Whether nodes that refuse reads belong to the cluster: they name its leader, or one of them has taken over."""
+    served = {op.node for op in history.client if op.type == "ok"} | {each.writer for each in later}
+    return {*formed.following} >= {*formed.standbys} or not served.isdisjoint(formed.standbys)
 
 
 def _by_workload(history: History) -> tuple[list[str], list[str]]:

@@ -146,7 +146,7 @@ def decide(
     names += [name for v in by_checker.values() if v.judged for name in _added_by(v, names)]
     found = [_outcome(name, by_checker.get(checker_of(name)), waived) for name in dict.fromkeys(names)]
     if failure:
-        found = [_doubted(each, failure) for each in found]
+        found = [each if _is_own_alarm(each, by_checker) else _doubted(each, failure) for each in found]
     if unhealed := next((o for o in found if o.name.startswith("heal:") and o.status is Status.OPEN), None):
         cause = f"{unhealed.name} is open"
         found = [_doubted(each, cause) if each.name in NEED_RECOVERY else each for each in found]
@@ -206,6 +206,12 @@ def _counts(verdict: Verdict) -> str:
     ]
     counted = f" ({', '.join(numbers[:COUNTS_MAX])})" if numbers else ""
     return str(verdict.evidence.get("summary") or f"no anomaly{counted}")
+
+
+def _is_own_alarm(obligation: Obligation, verdicts: Mapping[str, Verdict]) -> bool:
+    """Whether the database has reported a bug with a stack trace. No error of sunder explains that."""
+    anomalies = verdicts[obligation.checker].anomalies if obligation.checker in verdicts else ()
+    return any(each.obligation == obligation.name and each.trace for each in anomalies)
 
 
 def _doubted(obligation: Obligation, cause: str) -> Obligation:

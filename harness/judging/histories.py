@@ -167,7 +167,9 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
                 "sunder wrote this history and knows its model: leave out --model, or name a model of your own"
             )
         names = [Linearizability.name]
-        history = _with_guarantees(history, {Linearizability.name: {"model": options.model}})
+        history = _with_guarantees(
+            history, {**history.header.guarantees, Linearizability.name: {"model": options.model}}
+        )
     found = Reading(history=history, format=SUNDER, model="", judged_by=tuple(names), sentence="")
     return _at_level(found, options.isolation)
 
@@ -333,9 +335,9 @@ def _anomalies(result: Checked) -> int:
 
 def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Checked:
     history = found.history
-    if (
-        found.format != SUNDER or found.judged_by
-    ):  # the reading says what to judge, and nothing is only measured
+    if found.format == SUNDER:
+        checkers = checkers or found.judged_by
+    else:  # the reading says what to judge, and nothing is only measured
         header = msgspec.structs.replace(
             history.header, obligations=found.judged_by, checkers=found.judged_by
         )

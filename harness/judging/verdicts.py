@@ -44,7 +44,9 @@ def judge(
     waives. `failure` is an error of sunder, which the history may lack.
     """
     header = history.header
-    if not header.obligations:  # an older release or another tool has written the history
+    if (
+        history.phases or not header.obligations
+    ):  # older releases list none, and a stranger may have removed some
         header = with_obligations(header, is_run=bool(history.phases))
     header = with_waivers(with_checkers(header, chosen or ()), waived)
     history = with_header(history, header)
@@ -63,7 +65,12 @@ def with_header(history: History, header: Header) -> History:
 
 def with_obligations(header: Header, *, is_run: bool = True) -> Header:
     """Adds the obligations of a test to its header."""
-    return msgspec.structs.replace(header, obligations=obligations(header, _suited(header), is_run=is_run))
+    from sunder.workloads import WORKLOADS
+
+    # Without its plugin, the workload is unknown, and only the header says which of the guarantees apply.
+    is_listed = header.obligations and header.workload not in WORKLOADS
+    found = obligations(header, [] if is_listed else _suited(header), is_run=is_run)
+    return msgspec.structs.replace(header, obligations=tuple(dict.fromkeys([*header.obligations, *found])))
 
 
 def with_checkers(header: Header, chosen: Sequence[str]) -> Header:

@@ -119,7 +119,12 @@ def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
 
 
 def signature(checker: str, anomaly: Anomaly) -> tuple[str, str]:
-    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it."""
+    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it.
+
+    A stale read of a register is called a lost write if no later read finds the value, which is a matter of chance.
+    """
+    if (checker, anomaly.kind) == ("linearizability", "lost"):
+        return checker, "stale-read"
     return (ALARMS, anomaly.origin) if anomaly.origin else (checker, anomaly.kind)
 
 

@@ -7,7 +7,7 @@ from unittest import SkipTest
 
 import msgspec
 
-from sunder.checkers.faults import evidence
+from sunder.checkers.faults import faults_without_effect
 from sunder.harness.reproduce import inputs, rounds
 from sunder.harness.run import runner
 from sunder.harness.run.plugins import load, load_all
@@ -106,11 +106,8 @@ def ineffective_faults(outcome: Outcome) -> dict[int, str]:
     Faults are numbered from 1 in order of time.
     """
     made = (o for o in outcome.history.nemesis if o.f in FAMILY_OF and o.parent is None)
-    return {
-        number: o.f
-        for number, o in enumerate(made, 1)
-        if not o.invoke.meta.get("heal") and not evidence(o).get("verified")
-    }
+    idle = faults_without_effect(outcome.history)
+    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle}
 
 
 def failures(outcome: Outcome) -> frozenset[Failure]:

@@ -43,7 +43,7 @@ _PATTERNS: dict[Alarm, str] = {
     r"|\bcaught (?:a )?panic\b)",
     "thread": r"\bthread '.*' (?:\(\d+\) )?(?:panicked at|has overflowed its stack)|Exception in thread \""
     r"|Exception in thread .*:$|Uncaught exception in thread|Exception ignored in thread started by"
-    r"|\bUnhandledPromiseRejection",
+    r"|\bUnhandledPromiseRejection|Exception in thread Thread\[|Exception occurred from thread ",
     "assertion": r"\bAssertionError(?::|$| \[)|\bAssertion [`'‘\"(].*[`'’\")] failed|\bTRAP: [Ff]ailed ?Assert"
     r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b(?! (?:count|total))|\bfailing assertion: )|\] Check failed: "
     r"|\bInvariant failure|\bFatal assertion",
@@ -53,6 +53,7 @@ _PATTERNS: dict[Alarm, str] = {
     r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
     r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: "
     r"|^(?:free|malloc|realloc|munmap_chunk|malloc_consolidate|mremap_chunk)\(\): |^Fatal glibc error: "
+    r"|(?:^|\t)D?PANIC\t|\blevel=d?panic\b"
     rf"|^corrupted (?:size vs\. prev_size|double-linked list)|{SHELL_NOTICE}",
 }
 _ALARMS: dict[Alarm, re.Pattern[str]] = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
@@ -97,8 +98,10 @@ _DISK = re.compile(
 _EXCEPTION = re.compile(r"^(?:[a-z]\w*\.)+[A-Z]\w*(?:Exception|Error)\b")
 _LOST_PEER = re.compile(
     r"BrokenPipeError|ConnectionResetError|SocketException: (?:Connection reset|Broken pipe)"
+    r"|\bInterruptedException|\bRejectedExecutionException"
 )
-"""Matches the exceptions that end the thread of one connection when the other end disappears."""
+"""Matches the exceptions that end the thread of one connection when the other end disappears, or a thread of Java when
+its program shuts down."""
 _SIGN = re.compile(
     "panic|fatal|assert|exception|traceback|sanitizer|data race|runtime error|segmentation|sig(?:nal|segv|abrt|bus|ill|fpe)"
     "|terminat|outofmemory|bug report|detected|double free|check failed|invariant|crash dump|overflowed|unhandledpromise"
@@ -218,7 +221,9 @@ class _Log:
             kind == "thread" and "panicked at" in text and text.endswith(":")
         ):  # Rust's message is in the next line
             text = " ".join(lines[lines.index(text) :][:2])
-        return _Report("exception" if _LOST_PEER.search(text) else kind, text, lines, first, end)
+        # Loggers of Java print the exception in the line below their message.
+        is_harmless = _LOST_PEER.search(" ".join(lines[:2]) if kind == "thread" else text)
+        return _Report("exception" if is_harmless else kind, text, lines, first, end)
 
     def _kind(self, text: str) -> Alarm | Remark | None:
         if self._strict and _DISK.search(text):
@@ -505,7 +510,12 @@ def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict
         if said.assert_type == "sometimes" or (is_reach and said.must_hit):
             happened = said.hit and (said.condition or is_reach)
             sometimes[said.message] = sometimes.get(said.message, False) or happened
-        elif said.hit and (is_reach or not said.condition):
+        elif said.must_hit and not is_reach:  # an `always` that is never reached has tested nothing
+            reached = f"a check of: {said.message}"
+            sometimes[reached] = sometimes.get(reached, False) or said.hit
+        if said.hit and (
+            not said.must_hit if is_reach else said.assert_type != "sometimes" and not said.condition
+        ):
             at = said.location or _Location()
             frame = stack_traces.Frame(at.function, at.file, str(at.begin_line))
             details = f" {msgspec.json.encode(said.details).decode()}" if said.details else ""

@@ -127,7 +127,7 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
     content = Content(
         (*system.packages, *system.tools), settings.system, tuple(ids.items()), plugins.requirements()
     )
-    decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency")
+    decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency", "keys")
     chosen = Settings(
         nemesis=tuple(sorted(settings.families)), **{name: getattr(settings, name) for name in decisive}
     )

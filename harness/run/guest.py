@@ -84,6 +84,9 @@ def main() -> None:
         request = msgspec.msgpack.decode(read_input("request"), type=Request)
         assert request.settings.seed is not None
         world.seed = request.settings.seed
+        system.settings = (
+            request.settings
+        )  # the nodes were started with only those that the saved machine depends on
 
         def tell(progress: Progress) -> None:
             port.write(msgspec.json.encode(progress) + b"\n")

@@ -220,6 +220,9 @@ def record(
         is_partial = True
         of_machine = isinstance(problem, NodeProblem)
         errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
+        if of_machine and session.processes:  # a crash of the database may have ended the run
+            with suppress(OSError, KeyError):  # some nodes may never have started
+                _record_alarms(session)
     else:
         errors += world.errors if isinstance(world, SimWorld) else ()
         _record_alarms(session)

@@ -122,6 +122,11 @@ class Cluster:
         problems = "; ".join(f"{node}: {problem}" for node, problem in sorted(self._problems.items()))
         return f"no node says that it leads{f' ({problems})' if problems else ''}"
 
+    @property
+    def following(self) -> tuple[str, ...]:
+        """The nodes that name another node as their leader, so they have heard of it."""
+        return tuple(sorted(node for node, leader in self._named.items() if leader != node))
+
     def follows(self, name: str) -> bool:
         """Whether a node answers the question for the leader, and another node leads."""
         leader = self.leader

@@ -71,7 +71,6 @@ class Formation:
 
         Raises NodeProblem if `set_up` fails.
         """
-        connections.watch()
         with explained(self.system.name, lambda: self.problem.removeprefix("; ")):
             await self._set_up()
         await self._first_read()
@@ -146,14 +145,20 @@ class Formation:
         """
         if len(self.cluster.nodes) == 1:
             return Formed()
-        clock, why = asyncio.get_running_loop(), "the client has no operations on keys of sunder's choice"
+        connections.watch()
+        clock, failed, why = (
+            asyncio.get_running_loop(),
+            False,
+            "the client has no operations on keys of sunder's choice",
+        )
         for method in methods(self.cluster):
             try:
                 writer, markers, empty = await self._write_markers(method)
                 began = clock.time()
                 await self._await_own(writer, markers[writer], empty)
             except FAILURES as problem:
-                why = str(problem)
+                # A client that cannot use a new key fails in another way than a cluster that does not answer.
+                failed, why = bool(UNREACHED.match(str(problem))), str(problem)
                 continue
             others = [node for node in markers if node != writer]
             answers = await concurrently(self._await(node, markers[node], empty) for node in others)
@@ -163,8 +168,19 @@ class Formation:
             seconds = round(clock.time() - began, 1)
             refusals = await concurrently(self._refusal(method, node) for node in saw if node != writer)
             read_only = {node: error for node, error in refusals if error}
-            return Formed(writer, saw, missed, standbys, silent, seconds, "", read_only, self._unreached())
-        return Formed(unmarked=why)
+            return Formed(
+                writer,
+                saw,
+                missed,
+                standbys,
+                silent,
+                seconds,
+                "",
+                read_only,
+                self._unreached(),
+                self.cluster.following,
+            )
+        return Formed(unmarked=why, unanswered=failed)
 
     async def prove_again(self, before: Formed) -> Formed:
         """Like `prove`, but repeats it for a while if the nodes do less than they did `before` the faults."""

@@ -114,6 +114,7 @@ class Members:
             self._cluster.unusable.discard(name)
             if await self._cluster.running(name).state() == "dead":
                 await self._cluster.running(name).launch()
+            self._cluster.running(name).is_dismissed = False
             raise
         self._cluster.running(name).has_left = True
         self._stages[name] = "away"

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
+import msgspec
 import pytest
 
 from sunder.checkers.faults import HEAL_OF, Faults
+from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 from sunder.history.text import parse
@@ -174,3 +176,16 @@ def test_a_fault_that_strikes_after_the_clients_have_stopped_does_not_count() ->
 def test_a_change_of_members_needs_the_word_of_the_database() -> None:
     left = did("leave", {"node": "n1"}, after={"unconfirmed": "add a method `members`"})
     assert "add a method `members`" in open_ones("membership", left, did("settle-ring"))["fault:membership"]
+
+
+def test_an_upgrade_must_start_another_program() -> None:
+    same = did("restart", {**N1, "upgraded": True}, after={"unconfirmed": "the same program"})
+    assert open_ones("stop", did("stop", N1), same) == {"fault:stop": "the same program"}
+    old = Program(port=1, ready=print, command="db", environment={VERSION: "1"})  # type: ignore[arg-type]
+    assert msgspec.structs.replace(old, environment={VERSION: "2"}).is_like(old)
+    assert not msgspec.structs.replace(old, command="db2").is_like(old)
+
+
+def test_clients_are_not_cut_off_from_a_node_that_they_do_not_use() -> None:
+    found = open_ones("client", did("cut-off-clients", N1), did("reconnect-clients"))
+    assert "no client used n1" in found["fault:client"]

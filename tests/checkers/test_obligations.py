@@ -61,6 +61,15 @@ def test_a_run_in_which_everything_is_waived_proves_nothing() -> None:
     assert decision.sentence == "unknown: nothing was judged"
 
 
+def test_an_error_of_sunder_excuses_an_exit_but_no_stack_trace() -> None:
+    panic = msgspec.structs.replace(crash("n1"), trace=("panic: a gap", "main.recover()"))
+    for found, verdict in ((crash("n1"), Valid.UNKNOWN), (panic, Valid.INVALID)):
+        assert (
+            decide(["node:n1"], [conclude(EMPTY, "crashes", [found])], failure="sunder failed").verdict
+            is verdict
+        )
+
+
 def test_a_crash_leads_the_headline() -> None:
     lost = conclude(EMPTY, "lost_writes", [Anomaly(kind="lost", sentence="Lost write")])
     decision = decide(["lost_writes", "node:n1"], [lost, conclude(EMPTY, "crashes", [crash("n1")])])
@@ -98,6 +107,8 @@ def test_the_obligations_are_in_the_history_before_its_first_event() -> None:
     assert set(statuses(result).values()) == {Status.MET}
     one_more = msgspec.structs.replace(result.history.header, obligations=("cart", "orders"))
     assert sunder.check(History(one_more, result.history.events)).verdict is Valid.UNKNOWN
+    fewer = msgspec.structs.replace(result.history.header, obligations=("load",))
+    assert statuses(sunder.check(History(fewer, result.history.events))) == statuses(result)
 
 
 @pytest.mark.parametrize(

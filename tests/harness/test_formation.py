@@ -115,6 +115,20 @@ def test_without_a_marker_messages_must_pass_from_node_to_node(step: int, reason
         assert found.startswith(reason) and bool(found) == bool(reason)
 
 
+@pytest.mark.parametrize(
+    ("seen", "reason"),
+    [
+        ({"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"], "following": ["n2", "n3"]}, ""),
+        ({"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}, "only n1 ever served clients"),
+        ({"unmarked": "TimeoutError", "unanswered": True}, "no node accepted a write"),
+    ],
+)
+def test_nodes_that_answer_nothing_have_not_shown_that_they_joined(seen: dict[str, Any], reason: str) -> None:
+    events = [Op(PROBE, "invoke", "formation"), Op(PROBE, "ok", "formation", value=seen)]
+    found = Formation().check(History(Header(nodes=NODES), events)).reason
+    assert found.startswith(reason) and bool(found) == bool(reason)
+
+
 def test_after_a_failover_other_nodes_may_refuse_requests_but_not_more_of_them() -> None:
     before = Formed("n1", ("n1", "n2"), standbys=("n3",), read_only={"n2": "replica"})
     assert not Formed("n3", ("n2", "n3"), standbys=("n1",), read_only={"n2": "replica"}).decline(before)

@@ -58,6 +58,17 @@ log4j.appender.A.layout.ConversionPattern=%d{ISO8601} %p %c{1}: %m%n"""
 REFUSED = "NotServingRegion|RegionMoved|RegionOpening|RegionServerAborted|RegionServerStopped"
 """Errors that prove that the region server did not execute the request."""
 
+ABORTS = (
+    "received expired from ZooKeeper",
+    "Unexpected exception handling getData",  # of ZooKeeper
+    "YouAreDeadException",
+    "in log roller",
+    "Replay of WAL required",
+    "WAL has been closed",
+    "log is closed",
+)
+"""The reasons that a server logs if it has lost ZooKeeper or its log on HDFS."""
+
 
 class Hbase(sunder.System):
     packages = (
@@ -73,7 +84,7 @@ class Hbase(sunder.System):
         *(
             sunder.ExpectedExit(fault, log, after_seconds=60, any_node=True)
             for fault in ("kill", "stop", "pause", "throttle", "partition", "network", "clock")
-            for log in ("***** ABORTING", "WAL has been closed", "log is closed")
+            for log in ABORTS
         ),
     )
     excluded_faults = {

@@ -26,7 +26,7 @@ from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, RemoteBroken, Reply
 from sunder.harness.worlds.processes import Signal
 from sunder.history.alarms import DELETED_POD
-from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED
+from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED, STOPPED
 
 BACKOFF_S = 330.0
 """The maximum time until Kubernetes restarts an exited container. The delay grows with each exit, up to 5 minutes."""
@@ -107,6 +107,8 @@ class PodNode(RunningNode):
             ):
                 await self._ask(self.delete)
                 is_replaced = True
+            if time.monotonic() > deadline and self._seen and self._seen.exited_id not in ("", *self._known):
+                return False  # it did start, and has exited again. `_hidden_exits` records this
             if time.monotonic() > deadline:
                 raise NotReady(f"Kubernetes did not start {self.name} again within {BACKOFF_S:g} s")
             await asyncio.sleep(POLL_S_MAX)
@@ -122,7 +124,7 @@ class PodNode(RunningNode):
     async def restarted(self) -> str | None:
         if await self._runs() or not await self._find():
             return None
-        return self._exit(self.pod) if self.keeps_network else POD_DELETED
+        return await self._exit(self.pod) if self.keeps_network else POD_DELETED
 
     async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
         """Returns the exit of a container that Kubernetes started and that exited before sunder found it."""
@@ -133,7 +135,7 @@ class PodNode(RunningNode):
         if is_dead:  # otherwise, `_find` has read the log
             with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
                 self.earlier_logs.append(await self.log(stamped=True))
-        return [("", self._exit(seen))] if seen.uid not in self._deleted else []
+        return [("", await self._exit(seen))] if seen.uid not in self._deleted else []
 
     def _begin(self, began_ns: int) -> None:
         super()._begin(began_ns)
@@ -161,7 +163,7 @@ class PodNode(RunningNode):
             if seen is None or seen.uid != self._uid or seen.is_ending:
                 return POD_DELETED
             if seen.id != self._container:
-                return self._exit(seen)
+                return await self._exit(seen)
             if self._cause or time.monotonic() > deadline:
                 return ""
             await asyncio.sleep(POLL_S_MAX)
@@ -340,8 +342,12 @@ class PodNode(RunningNode):
         self._started = (await self._stat())[1]
         return True
 
-    @staticmethod
-    def _exit(seen: Pod) -> str:
+    async def _exit(self, seen: Pod) -> str:
+        """Says how the last container exited. Kubernetes itself stops a container whose liveness probe fails."""
+        if seen.exit == "exit status 0" and not self._cause:
+            with contextlib.suppress(NodeProblem):
+                if "failed liveness probe" in await self.events():
+                    return STOPPED
         return OUT_OF_MEMORY if seen.lacked_memory else seen.exit
 
     async def _ask(self, question: Callable[..., Any], *arguments: Any) -> Any:

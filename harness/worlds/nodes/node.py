@@ -59,7 +59,9 @@ ASSERTIONS = f"{FOLDER}/assertions"
 
 COMMAND_EFFECT_NS = 5_000_000_000
 """The maximum time from the end of a user's command until an exit that it may have caused."""
-_STOPPING = re.compile(r"kill|stop|start|shutdown|quit|reload|ctl\b|\bsvc?\b", re.IGNORECASE)
+_STOPPING = re.compile(
+    r"\b(?:p?kill(?:all)?|stop|(?:re)?start|shutdown|quit|reload|switchover|failover|svc?)\b", re.IGNORECASE
+)
 """Matches the commands that may end a server."""
 
 SHARED_FOLDERS = ("/tmp", "/var/log")

@@ -77,6 +77,14 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     another: Callable[[str], Program] | None = None
     """A function that returns the program for another version of the system. None if there is no other version."""
 
+    def is_like(self, other: Program) -> bool:
+        """Whether nothing but the variable VERSION tells two programs apart, and the command does not use it."""
+        mine, theirs = (
+            (each.command, each.start, each.image, each.files, {**each.environment, VERSION: ""})
+            for each in (self, other)
+        )
+        return mine == theirs and VERSION not in str(self.command)
+
 
 Programs = Callable[[str, dict[str, str]], Program]
 """A function that creates a node's program from the node's name and the IPv4 addresses of all nodes."""

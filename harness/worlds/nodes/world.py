@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 import uvloop
 
+from sunder.checkers.faults import UNCONFIRMED
 from sunder.harness.machine import limits
 from sunder.harness.machine.processes import interruptible
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
@@ -376,11 +377,17 @@ class NodesWorld:
         before = await states(nodes)
         dead = [node for node in nodes if before[node.name] == "dead"]
         wanted: dict[str, str] = {}
+        unchanged: dict[str, object] = {}
         for node in dead:
             if node.program.another is None:
                 raise Unsupported("there is no other version to start")
             program = node.program.another(version)
             wanted[node.name] = program.environment[VERSION]
+            if program.is_like(node.program):
+                unchanged[UNCONFIRMED] = (
+                    f"the upgrade started the same program on {node.name}: let `image`, `command`, `files` or "
+                    "`environment` depend on `self.version`"
+                )
             await node.change(program)
         started = await restart(dead, self.now_ns)
         found = await from_each(dead, lambda node: node.version())
@@ -388,7 +395,8 @@ class NodesWorld:
             started,
             verified=started.verified and bool(dead) and found == wanted,
             mechanism="a new process of another version with the same data directory",
-            after={name: f"{started.after[name]}, version {each}" for name, each in found.items()},
+            after={name: f"{started.after[name]}, version {each}" for name, each in found.items()}
+            | unchanged,
         )
 
     def _mechanism(self, family: str, *, heals: bool = False) -> Mechanism:
