@@ -131,7 +131,9 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
 
     world.run(scene())
     assert (world.output("n2").text, world.output("n2").problem) == ("during the test", "")
-    for address in serving.addresses[:3]:
+    for index, address in enumerate(serving.addresses[:3]):
+        # The manager returns before the service listens.
+        serving.inside(index, "for i in $(seq 300); do ss -Hltn | grep -q :7100 && break; sleep 0.1; done")
         client = Client()
         client.open(sunder.Node("", address, 7100))
         client.close()
