@@ -119,13 +119,19 @@ def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
 
 
 def signature(checker: str, anomaly: Anomaly) -> tuple[str, str]:
-    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it.
+    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it."""
+    return (ALARMS, anomaly.origin) if anomaly.origin else lasting_kind(checker, anomaly.kind)
+
+
+def lasting_kind(checker: str, kind: str) -> tuple[str, str]:
+    """Returns the checker, and the kind by which a replay recognises an anomaly.
 
     A stale read of a register is called a lost write if no later read finds the value, which is a matter of chance.
+
+    >>> lasting_kind("linearizability", "lost") == lasting_kind("linearizability", "stale-read")
+    True
     """
-    if (checker, anomaly.kind) == ("linearizability", "lost"):
-        return checker, "stale-read"
-    return (ALARMS, anomaly.origin) if anomaly.origin else (checker, anomaly.kind)
+    return checker, "stale-read" if (checker, kind) == ("linearizability", "lost") else kind
 
 
 def is_alarm(fingerprint: str) -> bool:

@@ -16,6 +16,7 @@ import msgspec
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.settings import REPEATABLE, Settings
 from sunder.harness.machine import screen
+from sunder.harness.report.results import lasting_kind
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
@@ -85,7 +86,10 @@ class Attempts:
         if outcome is None or played is None:
             return {}
         anomaly = next(
-            a for v in outcome.verdicts for a in v.anomalies if (v.checker, a.kind) == self.wanted[:2]
+            a
+            for v in outcome.verdicts
+            for a in v.anomalies
+            if lasting_kind(v.checker, a.kind) == lasting_kind(*self.wanted[:2])
         )
         if anomaly.unproven:
             return {}
