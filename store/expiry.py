@@ -43,8 +43,7 @@ async def bury(coordinator: Coordinator, key: bytes) -> None:
         record = versions.expire_lww(held)
     else:
         actor = coordinator.epochs.actor(held.clock, {})
-        record = versions.expire(held, actor, wall_ns, entries_max=coordinator.config.clock_entries_max)
-        coordinator.truncated(key, held.clock, record)
+        record = versions.expire(held, actor, wall_ns)
     try:
         await coordinator.write(key, record, place.policy.write)
     except QuorumFailed:

@@ -276,17 +276,20 @@ def put_lww(
     return Record((), (Version(actor, counter, max(wall_ns, newest), body, end),))
 
 
-def expire(record: Record, actor: int, wall_ns: int, *, entries_max: int = 10) -> Record:
+def expire(record: Record, actor: int, wall_ns: int) -> Record:
     """Removes the expired values of a record. If no other value is left, adds a tombstone. The record's clock counts
-    this change as a write by `actor`."""
+    this change as a write by `actor`.
+
+    The clock is not shortened. If it lost the entry of `actor` or of an expired value, the other replicas would keep
+    this value and send it back, again and again. The next `put` shortens the clock.
+    """
     kept = [v for v in record.versions if not (v.gone(wall_ns) and v.end is not True)]
     counter = counters(record.clock).get(actor, 0) + 1
     if all(v.end is True for v in kept):
         kept.append(Version(actor, counter, wall_ns, b"", True))
     versions = tuple(sorted(kept, key=_dot))
     clock = join(record.clock, ((actor, counter, wall_ns // SECOND_NS),))
-    short = truncate(clock, versions, entries_max)
-    return Record(short, versions, record.truncated or short != clock)
+    return Record(clock, versions, record.truncated)
 
 
 def expire_lww(record: Record) -> Record:

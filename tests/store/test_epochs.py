@@ -7,12 +7,13 @@ from typing import Any
 
 from cluster import SECOND, Cluster
 from scenes import scene
-from simulated import play
+from simulated import Scene, play
 
 from sunder.nemeses.fault import Kill, Restart, Rollback, Snapshot, Wipe
 from sunder.store.config import Config
 from sunder.store.epochs import EPOCH_BITS, Epochs
 from sunder.store.node import Node
+from sunder.store.versions import counters, encode_context
 
 NODES = ("n1", "n2", "n3")
 
@@ -106,28 +107,20 @@ async def test_a_node_with_a_restored_disk_never_repeats_a_dot(c: Cluster) -> No
     assert b"2" in await c.held("n2", "k")
 
 
-@scene(run, sloppy=False, hinted_handoff=False, clock_entries_max=1, reap_interval_ms=300)
-async def test_an_actor_id_dropped_from_a_clock_is_not_used_again(c: Cluster) -> None:
-    first, second, third = await c.homes("k")
-    one = await c.ask(first, "PUT", "/kv/b/k?w=3&returnbody=true", b"1")
-    await c.world.inject(Kill((third,)))
-    two = await c.ask(first, "PUT", "/kv/b/k?returnbody=true", b"2", context=one.context)
-    await c.ask(first, "PUT", "/kv/b/k?ttl_seconds=3", b"3", context=two.context)
-    await c.world.sleep(SECOND)
-    # This write creates a sibling. When value 3 expires, the vector clock keeps only the sibling's entry.
-    await c.ask(second, "PUT", "/kv/b/k", b"beside")
-    await c.world.inject(Kill((second,)))
-    await c.world.sleep(6 * SECOND)
-    assert await c.held(first, "k") == [b"beside"]
-    await c.world.inject(Restart((third,)))  # the third node was down, so it knows only value 1
-    await c.world.sleep(4 * SECOND)
-    back = await c.ask(first, "GET", "/kv/b/k")
-    assert back.values == [b"1", b"beside"]
-    assert (await c.ask(first, "PUT", "/kv/b/k", b"new", context=back.context)).status == 204
-    await c.world.inject(Restart((second,)))  # the second node's vector clock still has the dropped entry
-    await c.world.sleep(4 * SECOND)
-    for node in NODES:
-        assert b"new" in (await c.ask(node, "GET", "/kv/b/k?r=3")).values
+@scene(play, clock_entries_max=1)
+async def test_an_actor_id_dropped_from_a_clock_is_not_used_again(c: Scene) -> None:
+    first, _, _ = await c.homes("k")
+    await c.ask(first, "PUT", "/kv/b/k?w=3", b"1")
+    node = c.nodes[first]
+    old = node.replica.record(b"b/k").clock
+    [(actor, counter, seconds)] = old
+    assert node.coordinator.epochs.actor(old, {}) == actor
+    # The client knows a later write than the node does. So the node takes a new id, which displaces the old one.
+    ahead = encode_context(((actor, counter + 1, seconds),), b"b/k").decode()
+    assert (await c.ask(first, "PUT", "/kv/b/k", b"3", context=ahead)).status == 204
+    assert actor not in counters(node.replica.record(b"b/k").clock)
+    # An outdated replica may bring the old entry back.
+    assert node.coordinator.epochs.actor(old, {}) != actor
 
 
 @scene(run)
