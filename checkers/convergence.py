@@ -89,7 +89,11 @@ class Convergence:
 
 
 def _evidence(measured: Measured | None) -> dict[str, Any]:
-    return {} if measured is None else {"agreement": msgspec.to_builtins(measured.agreement)}
+    return (
+        {}
+        if measured is None
+        else {"agreement": msgspec.json.decode(msgspec.json.encode(measured.agreement))}
+    )
 
 
 def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:

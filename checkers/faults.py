@@ -16,6 +16,7 @@ from sunder.history.op import LEFT_OUT, NEMESIS, Op
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
+UNAIMED = "which was unknown"
 UNSEEN = "its probes showed no effect"
 NO_PACKETS = (
     "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
@@ -158,6 +159,7 @@ def _planned(left_out: Op) -> dict[str, Any]:
 
 def faults_without_effect(history: History) -> dict[int, str]:
     """Returns the faults that had no effect, with the reason for each."""
+    is_written = bool(history.header.config.get("faults"))
     after = {
         look.op.meta["fault"]: look.state
         for look in history.once(_looks)
@@ -168,7 +170,7 @@ def faults_without_effect(history: History) -> dict[int, str]:
         for position, op in enumerate(history.nemesis)
         if not op.invoke.meta.get("heal")
         and (
-            why := _why_no_effect(op, evidence(op), after.get(op.index))
+            why := _why_no_effect(op, evidence(op), after.get(op.index), is_written=is_written)
             or _bypassed(history, position)
             or _without_clients(history, position)
             or _too_late(history, op)
@@ -248,8 +250,12 @@ def struck(history: History, fault: Operation) -> tuple[int, int] | None:
     return bisect_left(history.events, injected_ns, first, last, key=lambda event: event.time), injected_ns
 
 
-def _why_no_effect(op: Operation, proof: dict[str, Any], after: ClusterState | None) -> str:
+def _why_no_effect(
+    op: Operation, proof: dict[str, Any], after: ClusterState | None, *, is_written: bool
+) -> str:
     """Says why a fault had no effect. Returns an empty string if it had one."""
+    if str(op.invoke.meta.get("aim")).endswith(UNAIMED) and is_written:
+        return f"it was meant for the {op.invoke.meta['aim']}, so it hit another node"
     if proof.get("verified") is True and UNCONFIRMED in seen_after(op):
         return str(seen_after(op)[UNCONFIRMED])
     if proof.get("verified") is True:

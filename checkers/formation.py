@@ -98,7 +98,20 @@ class Formation:
     def check(self, history: History) -> Verdict:
         proof = _proof(history)
         weak = "whether the nodes form one cluster, because the client cannot write a key of sunder's choice"
-        return conclude(history, self, proofs=[proof], not_judged=[weak] * proof.text.endswith(ONLY_OPEN))
+        return conclude(
+            history,
+            self,
+            proofs=[proof],
+            not_judged=[weak * proof.text.endswith(ONLY_OPEN), _standbys(history)],
+        )
+
+
+def _standbys(history: History) -> str:
+    for op in history.observed(Formation.name)[-1:]:
+        with suppress(msgspec.ValidationError):
+            if nodes := ", ".join(msgspec.convert(op.value, Formed).standbys):
+                return f"the data of {nodes}, which served no reads"
+    return ""
 
 
 def serving(history: History) -> tuple[str, ...]:

@@ -32,6 +32,9 @@ SILENCE_NS_MAX = 1_000_000_000
 """An outage ends if no client sends a request for this long, although at least one client is free. Without requests,
 nothing shows that the database is still down."""
 
+UNSERVED_MIN = 5
+"""If this many operations fail after the last success, the clients have stopped during an outage."""
+
 WAITING_SHOWN = 5
 
 
@@ -151,6 +154,8 @@ class Outages:
             and not any(begin < outage.end_ns and outage.begin_ns < end for begin, end in hindered)
         ]
         undecided = "" if faults else "no fault took effect, so there was nothing to measure"
+        if faults and allowed is not None and history.header.world != "sim":
+            undecided = _unmeasured(history, operations, faults, allowed)
         judged = allowed is not None and bool(history.header.families)
         return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged)
 
@@ -189,8 +194,42 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     """Groups operations by their kind. Returns nothing if there is only one."""
     found: dict[str, list[Operation]] = {}
     for op in operations:
-        found.setdefault(op.f, []).append(op)
+        found.setdefault(_kind(op), []).append(op)
     return found if len(found) > 1 else {}
+
+
+def _kind(op: Operation) -> str:
+    """Returns the name of an operation. Transactions have several kinds, because a database may refuse only some of them."""
+    if op.f != "txn" or not isinstance(op.invoke.value, list):
+        return op.f
+    steps = cast("list[Any]", op.invoke.value)
+    if all(step[:1] == ["r"] for step in steps):
+        return "txn that only reads"
+    return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
+
+
+def _unmeasured(
+    history: History, operations: Sequence[Operation], faults: Sequence[Fault], allowed: float
+) -> str:
+    """Says that the clients stopped during an outage, or right after a fault, and were served only after the limit."""
+    heal = history.phases.get("heal")
+    served = [op for op in operations if op.type == "ok"]
+    if heal is None or not (earlier := [op.end_ns for op in served if op.end < heal]):
+        return ""
+    last_ns, next_ns = (
+        max(earlier),
+        min((op.end_ns for op in served if op.end > heal), default=history.last_ns),
+    )
+    unserved = sum(
+        op.index < heal and op.end_ns > last_ns + OUTAGE_NS_MIN for op in operations if op.type != "ok"
+    )
+    is_down = faults[-1].at_ns > last_ns - OUTAGE_NS_MIN or unserved >= UNSERVED_MIN
+    if not is_down or next_ns - last_ns <= allowed * 1e9:
+        return ""
+    return (
+        f"the clients stopped too early to measure the outage after {faults[-1]}, and the next operation succeeded "
+        f"{(next_ns - last_ns) / 1e9:.3g} s later: make the run longer"
+    )
 
 
 def _mean_gap_ns(operations: Sequence[Operation]) -> int:

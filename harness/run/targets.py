@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from sunder.checkers.faults import UNAIMED
 from sunder.harness.systems.probe import Probe
 from sunder.harness.worlds.world import Refused, Silence, World
 from sunder.nemeses.draw import Draw, shuffled
@@ -64,7 +65,7 @@ class Targets:
             else:
                 known = self.single[LEADER if group_of(target) else target]()
                 nodes |= self._chosen(target, known, nodes_in(fault))
-                aims.append(target if known else f"{target}, which was unknown")
+                aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolved(fault, nodes)
         if isinstance(fault, Harm) and isinstance(found, Harm):
             self._heals.setdefault(undo(fault), []).append(undo(found))

@@ -104,11 +104,15 @@ def faster(
     return {link: min(seen, other.get(link, seen), key=partial(rank, link)) for link, seen in one.items()}
 
 
+PACKETS_MAX = 5_000
+"""The maximum length of a packet train. An impairment that is too rare to show in it is not proved."""
+
+
 def train_for(fault: Impair) -> Train:
     """Chooses a packet train that is long enough to show this impairment."""
     links = max(1, len(set(fault.links)))
     needed = (round(HITS_EXPECTED / share / links) for share in _shares(fault).values() if share > 0)
-    packets = max([Train().packets, *needed])
+    packets = min(PACKETS_MAX, max([Train().packets, *needed]))
     if not fault.bandwidth_kbit:
         return Train(packets)
     size = fault.bandwidth_kbit * TRAIN_MS_MAX // 8 // packets

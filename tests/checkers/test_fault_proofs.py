@@ -189,3 +189,14 @@ def test_an_upgrade_must_start_another_program() -> None:
 def test_clients_are_not_cut_off_from_a_node_that_they_do_not_use() -> None:
     found = open_ones("client", did("cut-off-clients", N1), did("reconnect-clients"))
     assert "no client used n1" in found["fault:client"]
+
+
+def test_a_written_fault_must_hit_the_leader_that_it_names() -> None:
+    asked = {"family": "pause", "aim": "leader, which was unknown"}
+    events = [
+        Op(NEMESIS, "invoke", "pause", None, N1, meta=asked),
+        Op(NEMESIS, "ok", "pause", None, {"verified": True}),
+    ]
+    for written in ("mine", ""):
+        history = History(Header(families=("pause",), config={"faults": written}), events)
+        assert ("it was meant for the leader" in Faults().check(history).reason) == bool(written)

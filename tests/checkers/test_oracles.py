@@ -131,6 +131,9 @@ WITHOUT = {
     "write_skew": "its definition is a comparison of two inserts",
     "unique_ids": "its definition is a comparison of two ids",
     "promises": "the simulator has already judged each promise",
+    "formation": "tests/harness/test_formation.py and tests/fooling have every case",
+    "restore": "test_restore.py and tests/fooling have every case",
+    "preload": "its definition is a comparison of what was written and what was read",
     "crashes": "its golden histories have every case",
     "properties": "its golden histories have every case",
     "outages": "its golden histories have every case",
@@ -166,10 +169,21 @@ def agree(checker: Checker, history: History, expected: Expected) -> Verdict:
     return verdict
 
 
+class FaultsWithoutHeals:
+    """Judges only the effects of faults. test_fault_proofs.py has the scenes for heals."""
+
+    name = "faults"
+
+    def check(self, history: History) -> Verdict:
+        found = CHECKERS[self.name]().check(history)
+        effects = [each for each in found.proofs if each.obligation.startswith("fault:")]
+        return conclude(history, self, undecided="" if effects else found.reason, proofs=effects)
+
+
 def judge(name: str, history: History) -> None:
     proof = PROOFS[name]
     expected = proof.definition(history)
-    verdict = agree(CHECKERS[name](), history, expected)
+    verdict = agree(FaultsWithoutHeals() if name == "faults" else CHECKERS[name](), history, expected)
     if len(expected.found) <= ANOMALIES_MAX:
         proof.evidence(verdict, history, expected)
 

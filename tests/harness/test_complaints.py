@@ -239,7 +239,9 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
         ]
     )
     assert [each.text for each in failed] == ["not true: broken", "reached: unreachable"]
+    checks = {name: sometimes.pop(name) for name in [*sometimes] if name.startswith("a check of: ")}
     assert sometimes == {"reachable": True, "rare": False, "common": True}
+    assert (checks["a check of: broken"], [*checks.values()].count(False)) == (True, 1)
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:

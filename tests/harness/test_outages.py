@@ -177,3 +177,33 @@ def test_it_is_an_outage_if_all_clients_follow_a_leader_that_holds_back_writes()
     calm = [request._replace(node="n1") for request in (*served(0, 1_000), *served(5_000, 5_500))]
     [cost] = Outages().check(history(*calm, *stalled)).evidence["faults"]
     assert (cost["down_seconds"], cost["only"]) == (4.005, "put")
+
+
+def with_limit(*events: Op) -> Verdict:
+    """Judges some events and a kill at 1 s, with a limit of 2 s. Each operation takes no time."""
+    fault = Op("nemesis", "invoke", "kill", value={"nodes": ["n1"]}, meta={"family": "kill"}, time=10**9)
+    struck = [fault, Op("nemesis", "ok", "kill", value={"verified": True}, time=10**9)]
+    header = Header(
+        world="docker", nodes=("n1",), families=("kill",), guarantees={"outages": {"seconds_max": 2}}
+    )
+    return Outages().check(History(header, sorted([*events, *struck], key=lambda event: event.time)))
+
+
+def txn(ms: int, step: str, outcome: Any) -> list[Op]:
+    return [
+        Op(0, kind, "txn", value=[[step, "x", ms]], node="n1", time=ms * 10**6)
+        for kind in ("invoke", outcome)
+    ]
+
+
+def test_transactions_that_only_read_do_not_hide_an_outage() -> None:
+    reads = [op for ms in range(5, 9000, 10) for op in txn(ms, "r", "ok")]
+    writes = [op for ms in range(0, 9000, 10) for op in txn(ms, "w", "fail" if 1000 < ms < 5000 else "ok")]
+    assert with_limit(*reads, *writes).reason.startswith("Outage: no txn that writes succeeded for 3.9")
+
+
+def test_an_outage_that_the_clients_did_not_see_to_its_end_is_open() -> None:
+    before = [op for ms in range(0, 1500, 10) for op in txn(ms, "w", "ok" if ms < 1000 else "fail")]
+    heal = Op("nemesis", "info", "phase", value="heal", time=1500 * 10**6)
+    assert "the clients stopped too early" in with_limit(*before, heal, *txn(9000, "w", "ok")).reason
+    assert with_limit(*before, heal, *txn(2500, "w", "ok")).valid is Valid.VALID

@@ -128,7 +128,7 @@ def test_a_plugin_checker_judges_runs_and_saved_histories(at_home: Path) -> None
     written("checker", at_home)
     own = ("--plugin", "own_checker.py")
     told = printed(["run", *own, "--workload", "register", "--checkers", "own-checker", *QUICK]).out
-    assert "(own-checker, availability, logs, faults), but the user has waived lost_writes" in told
+    assert "(own-checker, availability, logs, crashes, faults), but the user has waived lost_writes" in told
     told = printed(["check", *own, "--checkers", "own-checker", "--json", "runs/latest"]).out
     assert json.loads(told)["results"]["own-checker"]["judged"] is True
 

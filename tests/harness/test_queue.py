@@ -80,7 +80,7 @@ def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
             10,
         ),
         ([{"workloads": ["cart", "set"], "seeds": 40}, {"mutants": ["no-dots"], "seeds": 1}], 5),
-        ([{"mutants": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 400}], 400),
+        ([{"mutants": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 450}], 450),
     ],
 )
 def test_a_night_that_ends_early_has_run_every_planted_bug_and_ordinary_cells(

@@ -232,6 +232,7 @@ def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None
         attempts=1,
         schedule={},
         slug="a",
+        patch="",
         failure=("c", "k", said),
         failures="failures",
         arguments="",

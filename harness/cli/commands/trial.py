@@ -86,7 +86,7 @@ def try_(file: Path, **flags: Any) -> int:
 
 
 async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
-    """Tests the database step by step. Returns the workloads that passed."""
+    """Tests the database step by step. Returns its workloads if all steps passed."""
     began = time.monotonic()
     await world.start()
     _ok("all nodes are ready", began)
@@ -96,7 +96,7 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
         screen.out(f"{screen.paint('ok', 'green')}     {leader} leads")
     node = leader or world.nodes[0]  # other nodes may refuse writes
     working: list[str] = []
-    first, suffix = system.settings, system.suffix
+    first, suffix, wrong = system.settings, system.suffix, False
     for name in system.workloads:
         if system.lacks_promise(name):
             continue
@@ -111,6 +111,7 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
                 await check_held_lock(connection, other)
         except (Wrong, UsageProblem, ValueError) as problem:
             screen.prose(f"{screen.paint('wrong', 'red')}  {name}: {problem}")
+            wrong = True
         else:
             working.append(name)
             _ok(f"{name}: {', '.join(custom.methods_of(WORKLOADS[name]))}", began)
@@ -128,7 +129,7 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
         system.settings = first
         if not await _forms_again(system, began):
             return []
-    return working
+    return [] if wrong else working
 
 
 async def _forms_again(system: custom.System, began: float) -> bool:

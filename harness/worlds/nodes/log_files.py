@@ -38,7 +38,7 @@ _LOG_LINE = re.compile(
     r"|^(Traceback \(|Exception in thread |panic: |thread '|# A fatal error )",
     re.MULTILINE,
 )
-_SANITIZER = re.compile(r"\A[=\s]*(\d+==)?(ERROR|WARNING): \w+Sanitizer|\A\S+: runtime error: ")
+_SANITIZER = re.compile(r"\A[=\s]*(\d+==)?(ERROR|WARNING): (\w+Sanitizer|DATA RACE)|\A\S+: runtime error: ")
 
 
 def is_log(path: str, head: str) -> bool:

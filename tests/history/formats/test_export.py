@@ -40,6 +40,7 @@ def test_an_exported_register_gets_the_same_verdict(history: History) -> None:
     # Leave out histories without a successful write, because the export may add one, which could change the verdict.
     assume(any(o.type == "ok" and o.f != "get" for o in history.client))
     (before,) = check_all(history, ["linearizability"])
+    assume(before.reason != "no read succeeded")  # the export does not say that a read of nil means nothing
     assert again(history) == ("jepsen-edn", before.valid)
 
 
