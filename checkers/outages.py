@@ -200,10 +200,11 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
 
 def _kind(op: Operation) -> str:
     """Returns the name of an operation. Transactions have several kinds, because a database may refuse only some of them."""
-    if op.f != "txn" or not isinstance(op.invoke.value, list):
+    asked: Any = op.invoke.value
+    if op.f != "txn" or type(asked) is not list:
         return op.f
-    steps = cast("list[Any]", op.invoke.value)
-    if all(step[:1] == ["r"] for step in steps):
+    steps = cast("list[Any]", asked)
+    if all(type(step) is list and step[:1] == ["r"] for step in steps):
         return "txn that only reads"
     return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
 

@@ -19,7 +19,7 @@ Sources: Biswas and Enea, "On the Complexity of Checking Transactional Consisten
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -255,8 +255,8 @@ def _newest_appender(uses: Uses, one: Any, beside: Any) -> Any:
     by_age = np.lexsort((age, keys))
     newest = by_age[np.maximum.accumulate(np.argsort(by_age))]
     key = uses.read_key[one].astype(np.int64)
-    row: Any = np.searchsorted(name, key * len(listed) + last[beside], side="right") - 1
-    found: Any = (last[beside] != UNSET) & (row >= 0) & (keys[row] == key * uses.keys + uses.read_key[beside])
+    row = cast("Any", np.searchsorted(name, key * len(listed) + last[beside], side="right")) - 1
+    found = (last[beside] != UNSET) & (row >= 0) & (keys[row] == key * uses.keys + uses.read_key[beside])
     return np.where(found, uses.writer[write[newest[row]]], np.int32(UNSET))
 
 

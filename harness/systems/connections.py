@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
-from typing import Any
+from typing import Any, cast
 
 from sunder.harness.systems.driver import Node
 
@@ -21,7 +21,7 @@ _seen: set[tuple[str, int]] = set()
 def _listen() -> None:
     def note(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "socket.connect" and isinstance(arguments[1], tuple):
-            _seen.add(arguments[1][:2])
+            _seen.add(cast("tuple[str, int]", arguments[1][:2]))
 
     sys.addaudithook(note)
 

@@ -209,9 +209,10 @@ def _terms(system: System, checker: str) -> Any:
             f'False would judge nothing; to leave it out, add `waived = {{"{checker}": REASON}}`'
         )
     if isinstance(terms, dict) and isinstance(usual, str):
-        terms = {"consistency": usual, **terms}  # other terms must not weaken the usual level
-    if checker == "counter" and isinstance(terms, dict) and terms.get("consistency") == "eventual":
-        terms = {"reads": "final", **terms}  # any earlier read may miss acknowledged additions
+        # Other terms must not weaken the usual level.
+        own: dict[str, Any] = {"consistency": usual} | cast("dict[str, Any]", terms)
+        # Before an eventual counter has converged, any read may miss acknowledged additions.
+        terms = {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
     try:
         return msgspec.to_builtins(msgspec.convert(terms, TERMS[checker]))
     except msgspec.ValidationError:
