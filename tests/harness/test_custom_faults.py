@@ -157,7 +157,7 @@ class Client(sunder.Client):
     @sunder.always
     def one_name(self):
         """All nodes agree on the first value."""
-        return {{"first": self.node.name}} if self.contradicts else {{}}
+        return {{"first": self.node.name if self.contradicts else "n1"}}
 
     @sunder.sometimes
     def impossible(self):
@@ -285,6 +285,7 @@ def test_a_restore_must_bring_back_the_data_of_the_backup(
         client=str(client), nodes=1, options=options, faults=schedule, time="3s", keys=100, seed=1
     )
     assert result.verdict == verdict, result
+    assert verdict != "unknown" or "the restore had no effect" in str(result)
 
 
 def test_a_database_without_backups_refuses_the_fault(client: Path) -> None:

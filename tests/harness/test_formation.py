@@ -234,6 +234,6 @@ def test_a_partition_also_cuts_a_second_network(tmp_path: Path) -> None:
         seed=1,
     )
     proofs = {proof.obligation: proof for check in result.checks for proof in check.proofs}
-    assert proofs["formation"].text == "a write through a was seen through a, b"
+    assert proofs["formation"].text.startswith("a write through a was seen through a, b;")
     assert proofs["fault:partition"].is_met and proofs["heal:partition"].is_met, result
     assert any(op.node == "b" and op.type != "ok" for op in result.history.client)

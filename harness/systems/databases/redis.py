@@ -54,7 +54,11 @@ class Client(sunder.Client):
         self.db.ping()
 
     def leader(self):
-        return self.db.info("replication")["role"] == "master"
+        # A replica serves no client, so it shows in this way that it has joined the cluster.
+        status = self.db.info("replication")
+        return (
+            status["master_host"] if status.get("master_link_status") == "up" else status["role"] == "master"
+        )
 
     def read(self, key):
         # Redis treats GETEX as a write, so replicas refuse it and only a primary answers.
