@@ -130,7 +130,8 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
     counts.keys, counts.keys_diverged = sum(len(looks) > 1 for looks in keys.values()), len(found)
     no_data = all(look.value in (None, [], {}) for looks in keys.values() for look in looks)
     for _, last in rounds(history)[-1:]:  # such a history contains only the answers that differ
-        counts.keys, no_data = last.keys if len(last.nodes) > 1 else 0, last.empty
+        # A key that was written after the heal is not among the keys of a round.
+        counts.keys, no_data = max(last.keys, len(found)) if len(last.nodes) > 1 else 0, last.empty
     refused = {
         o.node: o.complete.error or "no answer"
         for o in history.harness_operations

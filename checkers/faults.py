@@ -88,7 +88,9 @@ class Faults:
             named.append((family_of(op), about))
         for late in _left_out(history):
             why = "the run ended before this fault was injected; make the run longer"
-            named.append((str(late.meta.get("family")), {**_planned(late), "why": why}))
+            # A fault of an unknown family must not vanish, so it counts for all families.
+            own = [each for each in families if each == late.meta.get("family")] or families
+            named += [(family, {**_planned(late), "why": why}) for family in own]
         proofs = [
             proof
             for family, seen in families.items()

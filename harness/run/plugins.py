@@ -185,7 +185,7 @@ def names(option: str, given: Any) -> Any:
         return faults.CUSTOM_FAULTS[own.name].name
     kind = next(kind for kind in KINDS if PLUGGABLE[kind.noun] == option)
     thing: Any = given
-    _register(kind, thing, type(thing).__module__)
+    _register(kind, thing, _origin(thing)[0])
     return thing.name
 
 

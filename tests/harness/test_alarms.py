@@ -154,8 +154,9 @@ def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path)
         services[name]["entrypoint"][:0] = ["sh", "-c", script, "sh"]
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump({"services": services}))
     schedule = [{"at": "3s", "fault": "kill", "nodes": "c", "for": "500ms"}]
+    client = type("Restarted", (Client,), {})  # other tests in this process register a system named `client`
     result = sunder.run(
-        client=Client, compose=str(tmp_path / "compose.yaml"), faults=schedule, time="5s", **LOAD
+        client=client, compose=str(tmp_path / "compose.yaml"), faults=schedule, time="5s", **LOAD
     )
     assert broken(result) == {
         "node:b": ["Crash: b exited"],

@@ -201,9 +201,9 @@ def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> N
 def test_a_trial_names_the_workloads_and_the_next_command(at_home: Path) -> None:
     node_image()
     written("system", at_home)
-    said = printed(["try", "own_system.py", "--nodes", "2"]).out
+    said = printed(["try", "own_system.py", "--nodes", "1"]).out
     assert "register: read, write " in said
-    assert "sunder run --client own_system.py --nodes 2" in said
+    assert "sunder run --client own_system.py --nodes 1" in said
     assert "This client supports 1 workload: register." in said
 
 
