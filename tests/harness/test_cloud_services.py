@@ -20,6 +20,8 @@ from sunder.harness.run import runner, session
 from sunder.harness.run.configuration import resolve
 from sunder.harness.systems.registry import SYSTEMS, MissingDriver
 from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.harness.worlds.world import Output
+from sunder.history.alarms import Processes
 
 
 async def pass_on(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
@@ -83,6 +85,12 @@ class LocalWorld(VirtualWorld):
 
     async def stop(self) -> None:
         self._server.close()
+
+    def output(self, node: str) -> Output:
+        return Output("")
+
+    async def processes(self, *, recovered: bool) -> Processes:
+        return Processes((), {})
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
         return NodeTransport(lambda: self._node.endpoint, client)
