@@ -147,7 +147,8 @@ def group_alike(
     All failures with the same fingerprint belong to one bug. It is the first of these that exists:
 
     * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the cells with this fingerprint also show, unless it comes from a stack trace,
+    * a bug that more than half of the cells with this fingerprint also show (a stack trace joins it only if its
+      commit is known),
     * a new bug.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
@@ -182,7 +183,8 @@ def group_alike(
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
-        near = [] if results.is_alarm(fingerprint) else near  # a stack trace names its own bug
+        # A stack trace names its own bug, unless the search has shown that it is gone without a guilty commit.
+        near = [bug for bug in near if known[bug].commit or not results.is_alarm(fingerprint)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
         known[name] = _judged(bug, described) if name == fingerprint else bug
