@@ -229,7 +229,8 @@ def _seen_ns(o: Operation) -> int:
 
 def _short(anomaly: Anomaly) -> str:
     """Returns the sentence about an anomaly, but without details that its witness shows anyway."""
-    said = ": ".join(anomaly.sentence.split(": ")[:2])
+    # The database's own words and its top frame name a crash, so they are no details.
+    said = anomaly.sentence if anomaly.trace else ": ".join(anomaly.sentence.split(": ")[:2])
     return re.sub(r" \(events? [^)]*\)", "", said)
 
 

@@ -9,6 +9,7 @@ from sunder.checkers.registry import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
+from sunder.harness.report.page import render
 from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
@@ -154,6 +155,12 @@ def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> 
     assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/db",)
     assert fingerprints(other_bug) == ("logs/crash/ring.Add/db",)
     assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).sentence
+
+
+def test_the_headline_of_the_report_names_the_panic_and_its_frame() -> None:
+    history = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
+    page = render(history, results.judged(history.header, judge(history)), {}, title="db", command="")
+    assert "panic: no member 8e9e (ring.Own)" in page.partition("<h1>")[2].partition("</h1>")[0]
 
 
 @pytest.mark.parametrize(
