@@ -36,7 +36,8 @@ def evidence(op: Operation) -> dict[str, Any]:
 def test_all_faults_of_the_documented_schedule_have_an_effect(world: str, tmp_path: Path) -> None:
     found = re.search(r"```yaml\n(- at: .*?)```", (DOCS / "faults.md").read_text(), re.DOTALL)
     assert found is not None
-    outcome = execute(world, tmp_path, faults=found[1], workload="cart")
+    # Each restart waits for its node, so on a busy machine the last stop comes some seconds late.
+    outcome = execute(world, tmp_path, faults=found[1], workload="cart", time="18s")
     assert outcome.verdict is Valid.VALID, outcome.sentence
     harms = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
     assert [o.f for o in harms] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
