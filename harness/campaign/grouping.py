@@ -183,7 +183,7 @@ def group_alike(
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
-        # A stack trace names its own bug, unless the search has shown that it is gone without a guilty commit.
+        # A stack trace names its own bug. It joins only a guilty commit, for which the search may have skipped it.
         near = [bug for bug in near if known[bug].commit or not results.is_alarm(fingerprint)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
