@@ -1,4 +1,4 @@
-# The campaign that tests a pull request: `sunder campaign pull-request.yaml --since origin/main --budget 5m` (docs/nightly.md).
+# The campaign that tests a pull request: `sunder campaign pull-request.yaml --since origin/main --budget 5m` (docs/guides/nightly.md).
 
 parts:
   - combinations: standard

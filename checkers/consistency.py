@@ -75,14 +75,14 @@ def _explained(impossible: Call, calls: list[Call], level: Consistency) -> Anoma
     op = impossible.op
     where = "" if op.key is None else f" of {op.key}"
     real_time = "" if level != "linearizable" else " in real time"
-    sentence = (
+    message = (
         f"Impossible answer: {op.f}{where} (event {op.index}) returned {op.value}, and no order of the operations"
         f"{real_time} explains this"
     )
     others = [c for c in reversed(calls) if c is not impossible]
     steps: list[Step] = [(op, f"returned {op.value}")]
     steps += [(c.op, f"returned {c.op.value}" if _reads(c) else "changes the result") for c in others]
-    return anomaly("impossible-answer", op.key, sentence, steps[:OPERATIONS_MAX])
+    return anomaly("impossible-answer", op.key, message, steps[:OPERATIONS_MAX])
 
 
 class _Chain(NamedTuple):

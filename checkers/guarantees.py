@@ -1,4 +1,4 @@
-"""The guarantees that a system can declare in the header of a history (docs/history-format.md).
+"""The guarantees that a system can declare in the header of a history (docs/reference/history-format.md).
 
 If a guarantee is malformed, its checker reports the mistake and does not judge the history.
 """
@@ -8,8 +8,8 @@ from typing import Annotated, Any, Literal, TypeVar, get_args
 
 import msgspec
 
-from sunder.checkers.transactions.levels import LEVELS
-from sunder.checkers.transactions.levels import Guarantee as Isolation
+from sunder.checkers.isolation_levels import LEVELS
+from sunder.checkers.isolation_levels import Guarantee as Isolation
 from sunder.checkers.verdict import guaranteed
 from sunder.history.history import History, Operation
 
@@ -18,7 +18,7 @@ T = TypeVar("T")
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
 Losses = Literal["causal", "lww", "lww-skewed", "register", "register-causal", "register-unordered"]
-"""What may replace a write (docs/checkers.md). The last three are for plain registers (checkers/overwrites.py)."""
+"""What may replace a write (docs/reference/checkers.md). The last three are for plain registers (checkers/registers/overwrites.py)."""
 
 SessionKind = Literal["read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads"]
 
@@ -78,7 +78,7 @@ class LockGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class RegisterGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The options of `guarantees["linearizability"]` (docs/history-format.md)."""
+    """The options of `guarantees["linearizability"]` (docs/reference/history-format.md)."""
 
     initial: str | int | float | bool | dict[str, str | int | float | bool] | None = None
     """The initial value of every register. None means empty. A dict maps keys to initial values. Registers
@@ -95,7 +95,7 @@ class RegisterGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     unread: Literal["unknown", "valid"] = "unknown"
     """The verdict if no read succeeded."""
     versions: Literal["", "rising", "exact"] = ""
-    """What the numbers in `meta["version"]` of the answers must satisfy (checkers/versions.py)."""
+    """What the numbers in `meta["version"]` of the answers must satisfy (checkers/registers/versions.py)."""
 
     def first(self, key: Any) -> str | int | float | bool | None:
         """Returns the initial value of a register."""

@@ -1,5 +1,9 @@
-"""Finds items with the same key and id, in constant time."""
+"""Compiled code that all kernels share: it finds items with the same key and id, in constant time.
 
+Other tools record histories with millions of operations. The checkers are ordinary Python: they define each property,
+judge small histories and explain anomalies. A kernel works on arrays, and compiles its loops with numba. It reaches the
+same verdict, or finds the keys and operations that need an explanation.
+"""
 
 # pyright: reportArgumentType=false, reportReturnType=false
 # Pyright does not accept numpy's integers as `int`, but numba does.

@@ -174,13 +174,13 @@ def explain_model(of: Modelled, found: Result, calls: Sequence[Call]) -> Anomaly
     shown = [repr(of.values[result]) for result in list(correct)[:RESULTS_SHOWN_MAX]]
     more = ["another correct result"] if len(correct) > RESULTS_SHOWN_MAX else []
     given = "" if last.invoke.value is None else f" {last.invoke.value!r}"
-    sentence = (
+    message = (
         f"Not linearizable: {f}{given}{'' if of.key is None else f' on {of.key}'} (event {last.index}) returned "
         f"{last.value!r}, but only {' or '.join([*shown, *more])} was possible"
     )
     steps: list[Step] = [(last, f"returned {last.value!r} instead of {' or '.join([*shown, *more])}")]
     steps += [(c.op, _effect(of, c)) for c in reversed(calls) if c.op is not last]
-    return anomaly("impossible-result", of.key, sentence, steps)
+    return anomaly("impossible-result", of.key, message, steps)
 
 
 def _effect(of: Modelled, call: Call) -> str:

@@ -13,7 +13,7 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.faults import BACKUP
+from sunder.checkers.health.faults import BACKUP
 from sunder.checkers.registry import OF_EVERY_SYSTEM, PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import Header
@@ -50,7 +50,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     """The verdict on one history. `checks` has the verdict of each checker, the most important first."""
 
     verdict: Valid
-    sentence: str
+    message: str
     checks: tuple[Verdict, ...]
     obligations: tuple[Obligation, ...]
 
@@ -151,9 +151,9 @@ def decide(
         cause = f"{unhealed.name} is open"
         found = [_doubted(each, cause) if each.name in NEED_RECOVERY else each for each in found]
     checks = sorted((_counted(each, found, failed=bool(failure)) for each in verdicts), key=_importance)
-    verdict, sentence = _conclusion(checks, found)
+    verdict, message = _conclusion(checks, found)
     return Decision(
-        verdict=verdict, sentence=f"{verdict}: {sentence}", checks=tuple(checks), obligations=tuple(found)
+        verdict=verdict, message=f"{verdict}: {message}", checks=tuple(checks), obligations=tuple(found)
     )
 
 
@@ -176,7 +176,7 @@ def _outcome(name: str, verdict: Verdict | None, waived: Mapping[str, str]) -> O
 
 def _status(name: str, verdict: Verdict) -> tuple[Status, str]:
     if against := next((each for each in verdict.anomalies if _breaks(each, name)), None):
-        return Status.BROKEN, against.sentence
+        return Status.BROKEN, against.message
     if verdict.valid is Valid.INVALID and not verdict.anomalies:
         return Status.BROKEN, verdict.reason
     proofs = [each for each in verdict.proofs if each.obligation == name]

@@ -10,25 +10,37 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import malformed_guarantee
-from sunder.checkers.restore import timelines
+from sunder.checkers.health.restore import timelines
 from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
 from sunder.history.history import History, Malformed, TooLarge
 from sunder.history.stored import Shortened
 
+FOLDERS = {
+    "registers": "lost_writes resurrection sessions causal sequential linearizability watch lock staleness",
+    "dynamo": "siblings convergence durability promises",
+    "collections": "set_full cart counter queue partitioned_log unique_ids",
+    "transactions": "bank write_skew",
+    "health": "availability outages logs crashes properties formation preload faults restore",
+}
+"""The checkers in each folder."""
+
+MODULES = {name: f"{folder}.{name}" for folder, names in FOLDERS.items() for name in names.split()}
+MODULES["transactions"] = "transactions.isolation"
+
 
 class Checkers(UserDict[str, type[Checker]]):
     """The checkers by name.
 
-    For example, the checker `set_full` is the class `SetFull` in `checkers/set_full.py`. Each checker is imported only
+    For example, the checker `set_full` is the class `SetFull` in `checkers/collections/set_full.py`. Each checker is imported only
     when it is used, so that sunder starts quickly. Until then, its value here is the base class `Checker`.
     """
 
     def __getitem__(self, key: str) -> type[Checker]:
         if self.data[key] is Checker:
-            module = "transactions.isolation" if key == "transactions" else key
-            self.data[key] = getattr(import_module(f"sunder.checkers.{module}"), key.title().replace("_", ""))
+            module = import_module(f"sunder.checkers.{MODULES[key]}")
+            self.data[key] = getattr(module, key.title().replace("_", ""))
         return self.data[key]
 
 
@@ -119,7 +131,7 @@ def check_all(
 
     If a checker crashes, its verdict is `harness-error`.
     If it needs too much memory or time, its verdict is `unknown`. If `witnesses` is true, unnecessary
-    operations are removed from the witnesses (checkers/necessity.py). Raises Malformed if the history is damaged.
+    operations are removed from the witnesses (checkers/witness/minimal_witness.py). Raises Malformed if the history is damaged.
     """
     wanted = list(dict.fromkeys(CHECKERS if names is None else names))
     with suppress(TooLarge, MemoryError):  # each checker reports this problem itself
@@ -154,8 +166,8 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     verdicts = [found[name] for name in wanted]
     if not (witnesses and any(verdict.judged and verdict.anomalies for verdict in verdicts)):
         return found
-    from sunder.checkers import damage  # noqa: PLC0415  valid histories do not need it
-    from sunder.checkers.necessity import minimise_witnesses  # noqa: PLC0415  valid histories do not need it
+    from sunder.checkers.witness import damage  # noqa: PLC0415  valid histories do not need it
+    from sunder.checkers.witness.minimal_witness import minimise_witnesses  # noqa: PLC0415  valid histories do not need it
 
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""

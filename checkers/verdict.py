@@ -57,13 +57,13 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
 
     `witness` holds the indexes of these operations in the history, in order. `why[i]` says what operation i shows. The operations
     in `context` are not part of the proof, but help to understand it. `without[i]` says what would change without
-    operation i, if this is known (checkers/necessity.py). `unproven` says why the witness may contain
+    operation i, if this is known (checkers/witness/minimal_witness.py). `unproven` says why the witness may contain
     unnecessary operations.
     """
 
     kind: str
     key: Any = None
-    sentence: str
+    message: str
     witness: tuple[int, ...] = ()
     why: tuple[str, ...] = ()
     edges: tuple[Edge, ...] = ()
@@ -190,26 +190,26 @@ def guaranteed(history: History, checker: str) -> dict[str, Any]:
 WORD_MAX = 100
 """The maximum length of a word in a sentence. Longer words are cut, since they are generated ids or keys."""
 
-SENTENCE_MAX = 2_000
+MESSAGE_MAX = 2_000
 
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
 _LONG = re.compile(rf"\S{{{WORD_MAX + 1},}}")
 
 
-def readable(sentence: str) -> str:
+def readable(message: str) -> str:
     """Cuts very long words and sentences, and escapes control characters, because they may come from a database.
 
     >>> readable("put " + "x" * 1000 + " is lost")
     'put xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx...(1000 characters) is lost'
     """
-    sentence = _CONTROL.sub(lambda found: repr(found[0])[1:-1], sentence)
-    if len(sentence) <= WORD_MAX:
-        return sentence
-    sentence = _LONG.sub(lambda word: f"{word[0][:40]}...({len(word[0])} characters)", sentence)
-    if len(sentence) > SENTENCE_MAX:
-        kept = SENTENCE_MAX // 4
-        return f"{sentence[:kept]}...({len(sentence) - 2 * kept} more characters)...{sentence[-kept:]}"
-    return sentence
+    message = _CONTROL.sub(lambda found: repr(found[0])[1:-1], message)
+    if len(message) <= WORD_MAX:
+        return message
+    message = _LONG.sub(lambda word: f"{word[0][:40]}...({len(word[0])} characters)", message)
+    if len(message) > MESSAGE_MAX:
+        kept = MESSAGE_MAX // 4
+        return f"{message[:kept]}...({len(message) - 2 * kept} more characters)...{message[-kept:]}"
+    return message
 
 
 def untested(*, read: object, changed: object) -> str:
@@ -360,7 +360,7 @@ def reason_of(anomalies: Sequence[Anomaly], more: int) -> str:
     """Returns the reason of an invalid verdict. `more` is the number of anomalies that are not described."""
     others = len(anomalies) - 1 + more
     rest = f" (and {others:,} more {'anomaly' if others == 1 else 'anomalies'})" if others else ""
-    return anomalies[0].sentence + rest
+    return anomalies[0].message + rest
 
 
 OPERATIONS_MAX = 8
@@ -375,7 +375,7 @@ Step = tuple[Operation, str]
 def anomaly(
     kind: str,
     key: Any,
-    sentence: str,
+    message: str,
     steps: Iterable[Step],
     *,
     context: Iterable[Step] = (),
@@ -383,7 +383,7 @@ def anomaly(
 ) -> Anomaly:
     """Makes an anomaly with its witness. Only the first OPERATIONS_MAX `steps` are kept, so the most important ones must come first.
 
-    The steps must prove the anomaly by themselves (checkers/necessity.py checks this). The operations in `context`
+    The steps must prove the anomaly by themselves (checkers/witness/minimal_witness.py checks this). The operations in `context`
     only help to understand it.
     """
     steps, extra = list(steps), list(context)[:CONTEXT_MAX]
@@ -398,7 +398,7 @@ def anomaly(
     return Anomaly(
         kind=kind,
         key=key,
-        sentence=readable(sentence),
+        message=readable(message),
         witness=tuple(order),
         why=tuple(readable(why[index]) for index in order),
         context=tuple(index for index in order if index not in needed),
@@ -444,9 +444,9 @@ def impossible_value(
     where = f"{op.f} of {key} (event {op.index}) shows {shown}"
     steps: list[Step] = [(op, f"shows {shown}")]
     if write is not None and write.type == "fail":
-        sentence = f"Failed {write.f} is visible: {where}, but its {write.f} (event {write.index}) had failed"
+        message = f"Failed {write.f} is visible: {where}, but its {write.f} (event {write.index}) had failed"
         steps.append((write, "failed, so it must have no effect"))
-        return anomaly(kind or "failed-but-visible", key, sentence, steps)
+        return anomaly(kind or "failed-but-visible", key, message, steps)
     if write is None:
         why = "although no client had written it"
     else:
@@ -471,19 +471,19 @@ def garbled_answers(history: History, f: str) -> Iterator[Anomaly]:
         if op.complete and (error := op.complete.error or "").startswith(GARBLED):
             shown = error.removeprefix(GARBLED)
             read = f if op.key is None else f"{f} of {op.key}"
-            sentence = (
+            message = (
                 f"Phantom value: {read} (event {op.index}) shows {shown}, although clients wrote only numbers"
             )
-            yield anomaly("phantom", op.key, sentence, [(op, f"shows {shown}")])
+            yield anomaly("phantom", op.key, message, [(op, f"shows {shown}")])
 
 
 def several_values(get: Operation) -> Anomaly:
     """Returns the anomaly for a get that returned several values of a register."""
-    sentence = (
+    message = (
         f"Several values: get of {get.key} (event {get.index}) returned {ids(get.value)}, "
         "but a register holds only one"
     )
-    return anomaly("siblings", get.key, sentence, [(get, "returned several values at once")])
+    return anomaly("siblings", get.key, message, [(get, "returned several values at once")])
 
 
 def duplicates(
@@ -499,9 +499,9 @@ def duplicates(
                 steps: list[Step] = [(op, f"shows {times} copies of {value}")]
                 if value in writes:
                     steps.append((writes[value], f"wrote {value} once"))
-                sentence = (
+                message = (
                     f"Duplicate {what}: {op.f} of {op.key} (event {op.index}) shows {times} copies of {value}, "
                     "which was written once"
                 )
-                found[value] = anomaly("duplicate", op.key, sentence, steps)
+                found[value] = anomaly("duplicate", op.key, message, steps)
     return list(found.values())

@@ -104,7 +104,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     seed: int = 0
     nodes: tuple[str, ...] = ()
     guarantees: dict[str, Any] = {}
-    """Maps a checker's name to the guarantee that it judges (docs/checkers.md). A checker without a guarantee only
+    """Maps a checker's name to the guarantee that it judges (docs/reference/checkers.md). A checker without a guarantee only
     collects statistics, and reports no anomalies."""
     families: tuple[str, ...] = ()
     """The requested families of faults."""

@@ -1,4 +1,4 @@
-"""Validates the values in a history against docs/history-format.md, so that checkers can rely on their types."""
+"""Validates the values in a history against docs/reference/history-format.md, so that checkers can rely on their types."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ class ClientMeta(msgspec.Struct):
     batch: Scalar = None
 
 
-class _Harm(msgspec.Struct):
+class _Disruption(msgspec.Struct):
     """The part of a fault's description that checkers use."""
 
     blocked: list[tuple[str, str]] | None = None
@@ -108,7 +108,7 @@ _OBSERVED = {
 }
 """Maps each kind of observation to the type of its successful completion."""
 
-_FAULT, _INJECTED, _SETTLED, _OMITTED = map(_event, (_Harm, _Evidence, _Settled, _LeftOut))
+_FAULT, _INJECTED, _SETTLED, _OMITTED = map(_event, (_Disruption, _Evidence, _Settled, _LeftOut))
 
 
 def check_shape(history: History, *, any_values: bool = False) -> None:

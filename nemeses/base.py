@@ -50,7 +50,7 @@ class Family(msgspec.Struct, frozen=True):
     """A group of similar faults, which `--nemesis` selects by its name."""
 
     name: str
-    sentence: str
+    description: str
     affects: Affects
     """The part of a node that the faults affect. Only one family at a time affects processes and their disks. If two did,
     it would be unclear which fault stopped a process.
@@ -70,8 +70,8 @@ def family(affects: Affects, color: str = "") -> Callable[[Chooser], Family]:
     """
 
     def made(choose: Chooser) -> Family:
-        sentence = (choose.__doc__ or "").partition("\n")[0]
-        return Family(choose.__name__.replace("_", "-"), sentence, affects, choose, color)
+        description = (choose.__doc__ or "").partition("\n")[0]
+        return Family(choose.__name__.replace("_", "-"), description, affects, choose, color)
 
     return made
 

@@ -1,4 +1,4 @@
-"""Faults that users define in their client file, such as a change of the leader (docs/faults.md)."""
+"""Faults that users define in their client file, such as a change of the leader (docs/reference/faults.md)."""
 
 from typing import Literal
 
@@ -35,7 +35,7 @@ class Custom(OfNodes, frozen=True, tag="custom"):
 
 def family(
     name: str,
-    sentence: str,
+    description: str,
     options: dict[str, tuple[str | int | float | bool, ...]],
     affects: Literal["links", "processes", "database"] = "database",
     *,
@@ -50,4 +50,4 @@ def family(
         )
         return Custom(shuffled(nodes, draw, name, number)[:1], name, values, instant)
 
-    return Family(name, sentence, affects, choose, color="custom", instant=instant)
+    return Family(name, description, affects, choose, color="custom", instant=instant)

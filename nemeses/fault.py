@@ -35,7 +35,7 @@ class Quiesce(Base, frozen=True, tag="quiesce"):
     family = ""
 
 
-Harm = (
+Disruption = (
     Partition
     | Kill
     | Stop
@@ -85,7 +85,7 @@ ended by HealPartition.
 ResetConnections is an exception: it breaks connections only once, and does not end earlier faults.
 """
 
-Fault = Harm | Heal | Snapshot | Quiesce
+Fault = Disruption | Heal | Snapshot | Quiesce
 
 
 def is_instant(fault: Fault) -> bool:
@@ -95,7 +95,7 @@ def is_instant(fault: Fault) -> bool:
 
 def takes_nodes(fault: Fault) -> bool:
     """Whether the fault stops, pauses or disturbs the processes of nodes, or changes the members of the cluster."""
-    family = FAMILY.get(fault.family) if isinstance(fault, Harm) else None
+    family = FAMILY.get(fault.family) if isinstance(fault, Disruption) else None
     return family is not None and family.affects in ("processes", "members")
 
 
@@ -140,8 +140,10 @@ FAULTS: dict[str, type[Fault]] = {tag_of(each): each for each in get_args(Fault)
 FAMILY_OF = {tag: "custom" if each in (Custom, EndCustom) else each.family for tag, each in FAULTS.items()}
 """Maps the name of each fault to its family. `custom` stands for all families that users define."""
 
-HARMS = {
-    family: tuple(tag for tag, each in FAULTS.items() if issubclass(each, Harm) and each.family == family)
+DISRUPTIONS = {
+    family: tuple(
+        tag for tag, each in FAULTS.items() if issubclass(each, Disruption) and each.family == family
+    )
     for family in FAMILIES
 }
 """Maps each family to the names of its faults, without the heals."""
@@ -149,7 +151,7 @@ HARMS = {
 DESTRUCTIVE = tuple(
     family
     for family in FAMILIES
-    if family != "membership" and any(FAULTS[tag].destructive for tag in HARMS[family])
+    if family != "membership" and any(FAULTS[tag].destructive for tag in DISRUPTIONS[family])
 )
 """Families whose faults may destroy data that a node has acknowledged. Power loss is not one of them, because synced
 data survives it."""
@@ -160,7 +162,7 @@ def made(heal: type[WorldHeal], nodes: tuple[str, ...]) -> Heal:
     return heal(nodes) if issubclass(heal, Resume | MendDisk | Restart) else heal()
 
 
-def undo(fault: Harm) -> Heal:
+def undo(fault: Disruption) -> Heal:
     """Returns the fault that heals this one."""
     if isinstance(fault, Custom):
         return EndCustom(fault.nodes, fault.family)
@@ -169,7 +171,7 @@ def undo(fault: Harm) -> Heal:
 
 def healers(families: tuple[str, ...], nodes: tuple[str, ...]) -> list[Heal]:
     """Returns the heals for the end of a run. Together, they undo all faults of these families."""
-    needed = {each.heal for each in get_args(Harm) if each.family in families}
+    needed = {each.heal for each in get_args(Disruption) if each.family in families}
     custom = [
         EndCustom(nodes, each) for each in families if each not in FAMILIES and not FAMILY[each].instant
     ]

@@ -1,4 +1,4 @@
-"""The interface for a custom nemesis, which combines faults of several families (docs/extending.md)."""
+"""The interface for a custom nemesis, which combines faults of several families (docs/guides/extending.md)."""
 
 from collections.abc import Iterable
 from typing import Protocol
@@ -16,7 +16,7 @@ class Nemesis(Protocol):
         ...
 
     @property
-    def sentence(self) -> str:
+    def description(self) -> str:
         """A description for `sunder run --list`."""
         ...
 

@@ -13,7 +13,7 @@ from sunder.nemeses.draw import Draw, between, shuffled
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
-    Harm,
+    Disruption,
     Kill,
     Leave,
     MendDisk,
@@ -234,36 +234,42 @@ class _Strikes:
         ):
             return several
         if name == "client":
-            harm: Harm = client.random_fault(nodes, scope.clients, draw, number)
+            disruption: Disruption = client.random_fault(nodes, scope.clients, draw, number)
         else:
             choose = FAMILY[name].choose
             assert choose is not None, name
-            harm = choose(nodes, draw, number)
+            disruption = choose(nodes, draw, number)
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
-            harm = Partition("primaries", partition.shaped("isolate", nodes, (primaries_of(key),)))
+            disruption = Partition("primaries", partition.shaped("isolate", nodes, (primaries_of(key),)))
         if scope.leader and name not in DESTRUCTIVE and nodes == scope.nodes:
-            harm = self._at_leader(harm)
-        faults = [TimedFault(0, harm)]
-        if isinstance(harm, Rollback):
-            copy, age_ns = disk.snapshot(harm, interval_ns, draw, number)
+            disruption = self._at_leader(disruption)
+        faults = [TimedFault(0, disruption)]
+        if isinstance(disruption, Rollback):
+            copy, age_ns = disk.snapshot(disruption, interval_ns, draw, number)
             faults.insert(0, TimedFault(-age_ns, copy))
         end_ns = hold_ns
-        if isinstance(harm, Partition) and LEADER not in nodes_in(harm) and draw("half-heal", number) % 2:
-            faults.append(TimedFault(hold_ns, partition.half_healed(harm, draw, number)))
+        if (
+            isinstance(disruption, Partition)
+            and LEADER not in nodes_in(disruption)
+            and draw("half-heal", number) % 2
+        ):
+            faults.append(TimedFault(hold_ns, partition.half_healed(disruption, draw, number)))
             end_ns += between(interval_ns, 2 * interval_ns, draw, "half-hold", number)
-        if isinstance(harm, Custom) and harm.instant:
+        if isinstance(disruption, Custom) and disruption.instant:
             return faults
-        return [*faults, TimedFault(end_ns, undo(harm))]
+        return [*faults, TimedFault(end_ns, undo(disruption))]
 
-    def _at_leader(self, harm: Harm) -> Harm:
+    def _at_leader(self, disruption: Disruption) -> Disruption:
         """In half of the cases, replaces one of the fault's nodes with the leader."""
         # `places` contains both ends of each link. If the fault isolates a node, half of the entries name this node. So
         # this node is replaced in half of the cases.
-        places = nodes_in(harm)
+        places = nodes_in(disruption)
         if not places or self._draw("leader", self.number) % 2:
-            return harm
-        return resolved(harm, {places[self._draw("leader-place", self.number) % len(places)]: (LEADER,)})
+            return disruption
+        return resolved(
+            disruption, {places[self._draw("leader-place", self.number) % len(places)]: (LEADER,)}
+        )
 
 
 def continued(

@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, said
 from sunder.history.op import NEMESIS
-from sunder.nemeses.fault import Fault, Harm, Heal, Restart, tag_of, takes_nodes, undo
+from sunder.nemeses.fault import Disruption, Fault, Heal, Restart, tag_of, takes_nodes, undo
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolved
 
 FORMAT = "sunder-schedule"
@@ -174,7 +174,7 @@ def aimed_at_leader(schedule: Schedule) -> Schedule:
     faults: list[TimedFault] = []
     for each in schedule.faults:
         fault = each.fault
-        if each.aim == LEADER and isinstance(fault, Harm) and len(hit := _center(fault)) == 1:
+        if each.aim == LEADER and isinstance(fault, Disruption) and len(hit := _center(fault)) == 1:
             aimed = resolved(fault, dict.fromkeys(hit, (LEADER,)))
             heals.setdefault(undo(fault), []).append(undo(aimed))
             fault = aimed

@@ -45,9 +45,9 @@ def crash_loop(nodes: tuple[str, ...], times: int, down_ns: int, up_ns: int) -> 
 def _in_turn(pairs: Sequence[tuple[Fault, Fault]], down_ns: int, up_ns: int) -> list[TimedFault]:
     """Injects and heals one fault after another. Each fault lasts `down_ns`. The pauses last `up_ns`."""
     series: list[TimedFault] = []
-    for turn, (harm, heal) in enumerate(pairs):
+    for turn, (disruption, heal) in enumerate(pairs):
         begin_ns = turn * (down_ns + up_ns)
-        series += [TimedFault(begin_ns, harm), TimedFault(begin_ns + down_ns, heal)]
+        series += [TimedFault(begin_ns, disruption), TimedFault(begin_ns + down_ns, heal)]
     return series
 
 

@@ -24,9 +24,9 @@ EXAMPLE = Config(
 )
 
 
-def refuse(sentence: str) -> Never:
+def refuse(message: str) -> Never:
     """Prints a message and exits."""
-    print(sentence, file=sys.stderr)
+    print(message, file=sys.stderr)
     raise SystemExit(MISTAKE)
 
 
@@ -56,8 +56,8 @@ def load(path: str) -> Config:
         refuse(f"cannot read {path}: {problem.strerror}; `--print-example` prints an example configuration")
     except msgspec.DecodeError as problem:
         refuse(f"{path} is not a valid configuration: {problem}; `--print-example` prints a valid one")
-    for sentence in mistakes(config):
-        refuse(f"{path}: {sentence}")
+    for message in mistakes(config):
+        refuse(f"{path}: {message}")
     return config
 
 

@@ -6,9 +6,9 @@
     print(result.verdict)                       # valid, invalid, unknown or harness-error
     result = sunder.check("history.edn")        # a saved history, a list of operations, or a data frame
     for anomaly in result.anomalies:
-        print(anomaly.sentence)
+        print(anomaly.message)
 
-Wrong arguments raise `sunder.UsageProblem`, whose message says what to do.
+Wrong arguments raise `sunder.UsageError`, whose message says what to do.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from sunder.checkers.verdict import Verdict as Verdict
     from sunder.checkers.verdict import conclude as conclude
     from sunder.harness.config.options import option as option
-    from sunder.harness.config.settings import UsageProblem as UsageProblem
+    from sunder.harness.config.settings import UsageError as UsageError
     from sunder.harness.systems.answers import Siblings as Siblings
     from sunder.harness.systems.cluster import Cluster as Cluster
     from sunder.harness.systems.custom import System as System
@@ -61,7 +61,7 @@ PUBLIC = {
     "checkers.models": ("Model",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.config.options": ("option",),
-    "harness.config.settings": ("UsageProblem",),
+    "harness.config.settings": ("UsageError",),
     "harness.systems.answers": ("Siblings",),
     "harness.systems.cluster": ("Cluster",),
     "harness.systems.custom": ("System",),

@@ -11,7 +11,7 @@ import msgspec
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.obligations import Obligation
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
-from sunder.harness.config.problems import PLUGGABLE, UsageProblem
+from sunder.harness.config.problems import PLUGGABLE, UsageError
 from sunder.harness.judging.histories import (
     check_file,
     check_history,
@@ -37,7 +37,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
     verdict: Valid
     """The result in one word. Compare it with a string, such as `result.verdict == "valid"`."""
-    sentence: str
+    message: str
     """The result in one sentence."""
     checks: tuple[Verdict, ...]
     """One verdict for each checker."""
@@ -57,21 +57,21 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     def schedule(self) -> dict[str, Any]:
         """Returns the operations and faults of the run as JSON, for `sunder.replay`.
 
-        Raises UsageProblem if the result comes from `sunder.check`, which judges a saved history without a run.
+        Raises UsageError if the result comes from `sunder.check`, which judges a saved history without a run.
         """
         if self.outcome is None:
-            raise UsageProblem("this history has no schedule: replay the run that recorded it")
+            raise UsageError("this history has no schedule: replay the run that recorded it")
         return msgspec.json.decode(msgspec.json.encode(self.outcome.schedule))
 
     def __str__(self) -> str:
         from sunder.harness.report.explanation import explain_worst
 
         return "\n    ".join(
-            [self.sentence, *explain_worst(self.checks, self.history, self.sentence, self.obligations)]
+            [self.message, *explain_worst(self.checks, self.history, self.message, self.obligations)]
         )
 
     def __repr__(self) -> str:
-        return f"<Result {self.verdict}: {self.sentence}>"
+        return f"<Result {self.verdict}: {self.message}>"
 
 
 def run(options: Mapping[str, Any]) -> Result:
@@ -80,7 +80,7 @@ def run(options: Mapping[str, Any]) -> Result:
 
     settings = resolve(_registered(options))
     if settings.mutant is not None:
-        raise UsageProblem(
+        raise UsageError(
             f"a planted bug needs a separate process: use `sunder run --mutant {settings.mutant}`"
         )
     return _of(runner.run(settings))
@@ -117,7 +117,7 @@ def _registered(options: Mapping[str, Any]) -> dict[str, Any]:
 def _of(outcome: Outcome) -> Result:
     return Result(
         verdict=outcome.verdict,
-        sentence=outcome.sentence,
+        message=outcome.message,
         checks=tuple(outcome.verdicts),
         obligations=outcome.obligations,
         history=outcome.history,
@@ -148,7 +148,7 @@ def check(
     worst = min(found, key=lambda result: PRECEDENCE.index(result.verdict))
     return Result(
         verdict=worst.verdict,
-        sentence=worst.sentence,
+        message=worst.message,
         checks=worst.checks,
         obligations=worst.obligations,
         history=worst.read.history,

@@ -3,9 +3,10 @@
 import signal
 
 from browser import browser, page
-from examples import FRESH
 from hypothesis import settings
 from worlds import lent, play, stage
+
+from examples import FRESH
 
 __all__ = ["browser", "lent", "page", "play", "stage"]  # fixtures for every test
 

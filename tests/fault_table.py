@@ -1,4 +1,4 @@
-"""Makes the table of faults in docs/faults.md, with their fields and an example of each."""
+"""Makes the table of faults in docs/reference/faults.md, with their fields and an example of each."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import markdown_table as markdown
 import msgspec
 
 from sunder.harness.config.fault_text import words
-from sunder.nemeses.fault import FAULTS, Harm
+from sunder.nemeses.fault import FAULTS, Disruption
 from sunder.nemeses.target import LINKS
 
 EXAMPLES: dict[str, str] = {
@@ -37,7 +37,7 @@ def example(fault: str) -> str:
     """Returns an example of the fault, as an entry of a fault schedule."""
     needed = (word.name for word in words(fault).values() if word.default is msgspec.NODEFAULT)
     fields = EXAMPLES.get(fault) or ", ".join(f"{name}: {SAMPLES.get(name, 10)}" for name in needed)
-    lasts = issubclass(FAULTS[fault], Harm)
+    lasts = issubclass(FAULTS[fault], Disruption)
     return (
         ", ".join(part for part in ("{at: 3s", f"fault: {fault}", fields, "for: 2s" if lasts else "") if part)
         + "}"

@@ -20,7 +20,14 @@ from sunder.harness.run.configuration import resolve, written
 from sunder.harness.systems import rare_branches
 from sunder.harness.systems.registry import SYSTEMS
 
-PAGES = ("commands.md", "faults.md", "mutants.md", "rare-branches.md", "standard.md", "decisions/README.md")
+PAGES = (
+    "reference/commands.md",
+    "reference/faults.md",
+    "reference/mutants.md",
+    "reference/rare-branches.md",
+    "reference/standard.md",
+    "decisions/README.md",
+)
 _MARKED = re.compile(r"(<!-- (?P<what>[a-z]+)(?: of (?P<name>[a-z]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -47,7 +54,7 @@ def mutants() -> str:
     return table(
         ("name", "bug", "combination", "checkers", "similar real bug"),
         (
-            (f"`{m.name}`", m.sentence, f"`{m.combination}`", ", ".join(m.seen_by), m.mirrors)
+            (f"`{m.name}`", m.description, f"`{m.combination}`", ", ".join(m.seen_by), m.mirrors)
             for m in MUTANTS.values()
         ),
     )
@@ -64,7 +71,7 @@ def combinations() -> str:
         }
         more = ", ".join(f"{key}: {_yaml(value)}" for key, value in (general | said["options"]).items())
         faults = ", ".join(resolved.nemesis) or "none"
-        rows.append((f"`{name}`", combination.sentence, resolved.workload, faults, more))
+        rows.append((f"`{name}`", combination.description, resolved.workload, faults, more))
     return table(("name", "what for", "workload", "faults", "settings"), rows)
 
 
@@ -73,7 +80,7 @@ def _yaml(value: object) -> str:
 
 
 def constants() -> str:
-    """Returns a Markdown table of the store's constants that vary from run to run (docs/rare-branches.md)."""
+    """Returns a Markdown table of the store's constants that vary from run to run (docs/reference/rare-branches.md)."""
     return table(
         ("constant", "default", "range"),
         ((f"`{c.name}`", c.default, f"{c.low:,} to {c.high:,}") for c in rare_branches.constants().values()),
@@ -121,6 +128,6 @@ def pages() -> list[Path]:
 if __name__ == "__main__":
     for page in pages():
         page.write_text(rewritten(page.read_text("utf-8")), "utf-8")
-        sys.stderr.write(f"wrote docs/{page.name}\n")
-    (top() / "docs" / schema.FILE).write_bytes(schema.written())
-    sys.stderr.write(f"wrote docs/{schema.FILE}\n")
+        sys.stderr.write(f"wrote {page.relative_to(top())}\n")
+    (top() / "docs" / "reference" / schema.FILE).write_bytes(schema.written())
+    sys.stderr.write(f"wrote docs/reference/{schema.FILE}\n")

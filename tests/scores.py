@@ -1,4 +1,4 @@
-"""Measures which planted bugs the tests find, and updates the scores in README.md and docs/mutants.md: `python tests/scores.py`.
+"""Measures which planted bugs the tests find, and updates the scores in README.md and docs/reference/mutants.md: `python tests/scores.py`.
 
 This takes some minutes. For each bug, runs the settings that should expose it until the right checker reports it.
 """
@@ -51,13 +51,13 @@ def score(mutant: Mutant, seeds: int = SEEDS_MAX) -> Score:
 def headline(scores: Sequence[Score]) -> str:
     """Returns the result, and says what it does not show."""
     found = [s.runs for s in scores if s.seen_by]
-    sentence = f"{len(found)} of {len(scores)} planted bugs found"
+    message = f"{len(found)} of {len(scores)} planted bugs found"
     if not found:
-        return f"{sentence}."
+        return f"{message}."
     runs = median(found)
     from_inside = sum(s.seen_by == ("promises",) for s in scores)
     return (
-        f"{sentence}, after {runs:g} run{'' if runs == 1 else 's'} each (median). "
+        f"{message}, after {runs:g} run{'' if runs == 1 else 's'} each (median). "
         "Each bug ran with a workload and faults that were chosen for it. "
         f"{from_inside} of them {'was' if from_inside == 1 else 'were'} found only by the checker `promises`, "
         "which looks inside the built-in store and cannot judge your database."
@@ -81,8 +81,8 @@ def table(scores: Sequence[Score]) -> str:
 
 
 def write(scores: Sequence[Score], folder: Path) -> None:
-    """Updates README.md and docs/mutants.md in `folder`."""
-    for name, more in (("README.md", ""), ("docs/mutants.md", f"\n\n{table(scores)}")):
+    """Updates README.md and docs/reference/mutants.md in `folder`."""
+    for name, more in (("README.md", ""), ("docs/reference/mutants.md", f"\n\n{table(scores)}")):
         page = folder / name
         content = rf"\g<1>{headline(scores)}{more}\n\g<2>"
         text = re.sub(r"(?s)(<!-- score -->\n).*?(<!-- end -->)", content, page.read_text("utf-8"))

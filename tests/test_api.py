@@ -81,7 +81,7 @@ def test_a_data_frame_is_judged_and_missing_values_become_none() -> None:
 
 
 def test_an_invalid_history_is_refused_with_one_sentence() -> None:
-    with pytest.raises(sunder.UsageProblem, match="completes :read, which it has not invoked"):
+    with pytest.raises(sunder.UsageError, match="completes :read, which it has not invoked"):
         sunder.check(operations(1)[3:])
 
 

@@ -86,7 +86,8 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     modules = {
         f
         for f in tracked()
-        if f.endswith(".py") and not f.startswith(("tests/", "hunt/", "docs/", "sunder/", "setup.py"))
+        if f.endswith(".py")
+        and not f.startswith(("tests/", "hunt/", "docs/", "examples/", "sunder/", "setup.py"))
     }
     assert modules <= {
         str(f.relative_to(built / "installed/sunder")) for f in built.glob("installed/sunder/**/*.py")
@@ -108,7 +109,8 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     }
     assert {"ssh", "your-database"} <= named
     for page in named:
-        assert (built / "installed/sunder/docs" / f"{page}.md").is_file(), f"`sunder docs {page}` fails"
+        assert list(built.glob(f"installed/sunder/docs/*/{page}.md")), f"`sunder docs {page}` fails"
+    assert (built / "installed/sunder/examples/bugs/postgres.py").is_file()
     shown = subprocess.run(
         [sys.executable, "-P", "-m", "sunder", "docs", "ssh"],
         cwd=built,
@@ -117,4 +119,4 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
         text=True,
         check=True,
     )
-    assert shown.stdout == (TOP / "docs" / "ssh.md").read_text("utf-8")
+    assert shown.stdout == (TOP / "docs" / "guides" / "ssh.md").read_text("utf-8")

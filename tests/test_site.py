@@ -21,7 +21,7 @@ def built() -> None:
 
 
 @pytest.mark.parametrize("width", [390, 1280])
-@pytest.mark.parametrize("name", ["index.html", "docs/api.html", "docs/commands.html"])
+@pytest.mark.parametrize("name", ["index.html", "docs/reference/api.html", "docs/reference/commands.html"])
 def test_pages_fit_the_screen_and_load_only_their_own_files(page: Page, name: str, width: int) -> None:
     page.set_viewport_size({"width": width, "height": 800})
     seen = opened(page, SITE / name)
@@ -35,7 +35,7 @@ def test_the_search_finds_pages_and_docstrings(page: Page) -> None:
     page.get_by_placeholder("Search").fill("excluded_faults")
     page.keyboard.press("Enter")
     page.get_by_role("link", name="sunder.System.excluded_faults").click()
-    assert page.url.endswith("docs/api.html#sunder.System.excluded_faults")
+    assert page.url.endswith("docs/reference/api.html#sunder.System.excluded_faults")
 
 
 @needs_hunt

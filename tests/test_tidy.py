@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 import sunder
-from sunder.checkers.registry import CHECKERS
+from sunder.checkers.registry import CHECKERS, MODULES
+from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -27,7 +28,7 @@ SHOWN = (".py", ".js", ".sh", ".txt", ".yaml")
 
 def in_docs(page: str, names: list[str]) -> list[str]:
     """Returns the names that the page does not mention in code quotes."""
-    text = (ROOT / "docs" / page).read_text()
+    text = (ROOT / "docs" / "reference" / page).read_text()
     return [n for n in names if f"`{n}`" not in text]
 
 
@@ -72,7 +73,12 @@ def test_every_documented_option_exists() -> None:
         for parameter in command.params
         for name in (*parameter.opts, *parameter.secondary_opts)
     }
-    pages = [ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md")]
+    pages = [
+        ROOT / "README.md",
+        ROOT / "CHANGELOG.md",
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("examples/**/*.md"),
+    ]
     named = {
         (page.name, option)
         for page in pages
@@ -96,7 +102,7 @@ def test_every_file_is_imported() -> None:
     used = set(re.findall(r"sunder(?:\.\w+)+", text))
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
     used |= {f"sunder.harness.systems.databases.{name}" for name in SYSTEMS}  # likewise
-    used |= {f"sunder.checkers.{name}" for name in CHECKERS}  # likewise
+    used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
     used |= {f"sunder.workloads.{name}" for name in FILES.split()}  # loaded by name
     used |= {
         f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")
@@ -126,7 +132,7 @@ def test_every_python_file_begins_with_a_sentence_about_its_purpose() -> None:
 def test_no_file_has_the_marks_of_an_unfinished_merge() -> None:
     files = [
         p
-        for room in (*ROOMS, "docs")
+        for room in (*ROOMS, "docs", "examples")
         for p in (ROOT / room).rglob("*")
         if p.suffix in (".py", ".md", ".yaml")
     ]
@@ -147,12 +153,12 @@ def test_messages_name_pages_that_every_installation_has() -> None:
     texts = [
         text for path in files for text in (strings(path) if path.suffix == ".py" else [path.read_text()])
     ]
-    assert [text for text in texts if re.search(r"\bdocs/[\w-]+\.md", text)] == [], (
+    assert [text for text in texts if re.search(r"\bdocs/[\w/-]+\.md", text)] == [], (
         "name `sunder docs PAGE` instead"
     )
     pages = {page for text in texts for page in re.findall(r"`sunder docs ([^`]+)`", text)}
     assert pages
-    assert [page for page in pages if not (ROOT / "docs" / f"{page}.md").is_file()] == []
+    assert [page for page in pages if page not in list_pages()] == []
 
 
 def test_files_have_different_names() -> None:

@@ -90,7 +90,7 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """A workload that is defined by the values of these fields. The decorator `workload` creates such workloads."""
 
     name: str
-    sentence: str
+    description: str
     checkers: tuple[str, ...]
     values: Mapping[str, Any]
     """Maps each operation to the type of its argument."""
@@ -150,8 +150,8 @@ def workload(
     """
 
     def made(ask: Callable[[Context, int, Options], Ask]) -> Declared:
-        name, description = ask.__name__.replace("_", "-"), getdoc(ask) or ""
-        sentence = " ".join(description.partition("\n\n")[0].split())
-        return kind(name=name, sentence=sentence, asks=each(ask), **fields)
+        name, docstring = ask.__name__.replace("_", "-"), getdoc(ask) or ""
+        description = " ".join(docstring.partition("\n\n")[0].split())
+        return kind(name=name, description=description, asks=each(ask), **fields)
 
     return made

@@ -54,7 +54,7 @@ def combined(name: str, parts: tuple[Workload, ...]) -> Several:
         values |= asked
     return Several(
         name=name,
-        sentence=" ".join(part.sentence for part in parts),
+        description=" ".join(part.description for part in parts),
         checkers=tuple(dict.fromkeys(checker for part in parts for checker in part.checkers)),
         values=values,
         final_f=parts[0].final_f,

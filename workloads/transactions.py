@@ -37,10 +37,10 @@ class _Asking(msgspec.Struct, frozen=True):
         return Ask("txn", value=steps), _Asking(self.write, tuple(active), self.made + 1)
 
 
-def _workload(name: str, write: str, sentence: str) -> PassThrough:
+def _workload(name: str, write: str, description: str) -> PassThrough:
     return PassThrough(
         name=name,
-        sentence=sentence,
+        description=description,
         checkers=("transactions", "availability", "logs"),
         values={"txn": list[tuple[str, str, Any]]},
         final_f="txn",

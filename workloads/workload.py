@@ -31,7 +31,7 @@ class Workload(Protocol):
         ...
 
     @property
-    def sentence(self) -> str:
+    def description(self) -> str:
         """Tells what the clients do, and which bugs the workload finds. It appears in `--help` and the docs."""
         ...
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.elements import impossible_elements, lost_element, presence, reads_by_key
+from sunder.checkers.collections.elements import impossible_elements, lost_element, presence, reads_by_key
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude
 from sunder.history.history import History, Operation
 
@@ -95,8 +95,8 @@ def _explain_back(remove: Operation, read: Operation, add: Operation | None) -> 
     ]
     if add is not None:
         steps.append((add, "the only add of this item"))
-    sentence = (
+    message = (
         f"Item came back: {item} was removed from {remove.key} (event {remove.index}), "
         f"but the final read (event {read.index}) shows it again"
     )
-    return anomaly("came-back", remove.key, sentence, steps)
+    return anomaly("came-back", remove.key, message, steps)

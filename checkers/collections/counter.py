@@ -193,13 +193,13 @@ def _explain(
         perhaps = [a for a in adds if a.end >= begin and a.index < end]
         sure = least - sum(min(a.invoke.value, 0) for a in perhaps)
         amounts = ", ".join(str(a.invoke.value) for a in perhaps[:ADDS_SHOWN_MAX])
-        sentence = (
+        message = (
             f"Impossible sum: {shows}. {f'{begins}the acknowledged adds'.capitalize()} sum up to {sure}, and no combination of the "
             f"{'unanswered' if final else 'unfinished'} adds ({amounts}{and_more(len(perhaps) - ADDS_SHOWN_MAX)}) explains the difference"
         )
         steps: list[Step] = [(read, f"returned {read.value}")]
         steps += [(a, f"may have added {a.invoke.value}") for a in perhaps[:ADDS_SHOWN_MAX]]
-        return anomaly(kind, read.key, sentence, steps)
+        return anomaly(kind, read.key, message, steps)
     low = kind == "too-low"
     if low:
         chosen = [a for a in adds if a.type == "ok" and (final or a.end < read.index)]
@@ -208,12 +208,12 @@ def _explain(
         chosen = [a for a in adds if final or a.index < read.end]
         which = "that may have happened" if final else "that began before the read ended"
     label, bound = ("low", f"at least {least}") if low else ("high", f"at most {most}")
-    sentence = f"Counter too {label}: {shows}, but {begins}all adds {which} sum up to {bound}"
+    message = f"Counter too {label}: {shows}, but {begins}all adds {which} sum up to {bound}"
     steps = [(read, f"returned {read.value} instead of {bound}")]
     positive = [a for a in chosen if a.invoke.value > 0]
     for add in (_sufficient(positive, read.value - least) if low else None) or positive[-ADDS_SHOWN_MAX:]:
         steps.append((add, f"one of the adds {which}: {add.invoke.value}"))
-    return anomaly(kind, read.key, sentence, steps)
+    return anomaly(kind, read.key, message, steps)
 
 
 def _sufficient(adds: list[Operation], spare: int) -> list[Operation]:

@@ -122,7 +122,7 @@ def lost_element(add: Operation, reads: Reads, seen: Presence | None, what: str 
         (context if acknowledged else steps).append(shows)
         context.append((reads.reads[seen.runs[-1][1]], f"the last read that shows {value}"))
     known += " and never removed" if what == "item" else ""
-    sentence = (
+    message = (
         f"Lost {what}: {value} in {add.key} {known}, but is missing from the last read (event {last.index})"
     )
-    return anomaly("lost", add.key, sentence, steps, context=context[-1:])
+    return anomaly("lost", add.key, message, steps, context=context[-1:])

@@ -1,6 +1,6 @@
 """Compiled code that checks the sets of a large history.
 
-It only finds the sets that may have anomalies. `checkers/set_full.py` then judges and explains them.
+It only finds the sets that may have anomalies. `checkers/collections/set_full.py` then judges and explains them.
 """
 
 from typing import Any
@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from sunder.checkers.elements import SetCounts
-from sunder.checkers.kernels.ids import Ids, by_key, find_id, id_table
+from sunder.checkers.collections.elements import SetCounts
+from sunder.checkers.kernels import Ids, by_key, find_id, id_table
 from sunder.history.columns import (
     ADD,
     ANSWERED,
@@ -40,7 +40,7 @@ class Sets(msgspec.Struct, frozen=True, kw_only=True):
 def sets(history: History) -> Sets:
     columns = history.columns
     f, key, ok, keys = columns.f, columns.key, columns.kind == OK, len(columns.keys)
-    # Removes are not judged here, but in `checkers/cart.py`. They only show that a key holds a set.
+    # Removes are not judged here, but in `checkers/collections/cart.py`. They only show that a key holds a set.
     mine = np.flatnonzero((f == ADD) | (f == REMOVE) | (f == READ))
     scalar = (columns.flags & ANSWERED != 0) & (columns.flags & SCALAR != 0)
     reads = np.flatnonzero((f == READ) & ok & ~scalar)

@@ -134,15 +134,15 @@ def _judge(partition: Partition, committed: Committed) -> Iterator[Anomaly]:
             offsets[record].append(offset)
         if len(records) > 1:
             (a, by), (b, then), *_ = records.items()
-            sentence = f"offset {offset} of partition {key} has two records: {a} and {b}"
-            yield anomaly("inconsistent-offset", key, sentence, [(by, f"shows {a}"), (then, f"shows {b}")])
+            message = f"offset {offset} of partition {key} has two records: {a} and {b}"
+            yield anomaly("inconsistent-offset", key, message, [(by, f"shows {a}"), (then, f"shows {b}")])
     for record, poll in partition.polled.items():
         sent = partition.sent.get(record)
         yield from unwritten(poll, key, record, sent, kind="failed-but-delivered", what="record")
     for record, places in offsets.items():
         if len(places) > max(1, partition.times[record]):
             a, b = sorted(places)[-2:]
-            sentence = (
+            message = (
                 f"record {record} was sent {how_often(max(1, partition.times[record]))} to partition {key}, but is "
                 f"stored {how_often(len(places))}, {'last ' if len(places) > 2 else ''}at offsets {a} and {b}"
             )
@@ -150,7 +150,7 @@ def _judge(partition: Partition, committed: Committed) -> Iterator[Anomaly]:
                 (partition.at[a][record], f"shows it at {a}"),
                 (partition.at[b][record], f"shows it at {b}"),
             ]
-            yield anomaly("duplicate", key, sentence, steps)
+            yield anomaly("duplicate", key, message, steps)
     yield from _lost(partition, offsets, committed)
     yield from _vanished(partition)
     yield from _sent_in_order(partition, offsets)
@@ -190,22 +190,22 @@ def _lost(partition: Partition, offsets: dict[Any, list[int]], committed: Commit
         else:
             continue
         missed = f"consumers got it only {how_often(got)}" if got else "no consumer got it"
-        sentence = f"record {record} was {how} partition {partition.key}, but {missed}, although "
+        message = f"record {record} was {how} partition {partition.key}, but {missed}, although "
         if any(offset < end_polled and offset not in partition.places for offset in offsets.get(record, ())):
-            sentence += f"a consumer got the later record {last}"
+            message += f"a consumer got the later record {last}"
             steps.append((partition.polled[last], f"returned {last}, which has a higher offset"))
         elif newest in partition.sent and partition.sent[newest].index > end:
-            sentence += f"a consumer got record {newest}, which was sent afterwards"
+            message += f"a consumer got record {newest}, which was sent afterwards"
             steps += [
                 (partition.sent[newest], "sent afterwards"),
                 (partition.polled[newest], f"returned {newest}"),
             ]
         elif partition.ends and partition.ends[-1].index > end:
-            sentence += "a consumer read the partition to its end"
+            message += "a consumer read the partition to its end"
             steps.append((partition.ends[-1], "read the whole partition"))
         else:
             continue
-        yield anomaly("lost", partition.key, sentence, steps)
+        yield anomaly("lost", partition.key, message, steps)
 
 
 def _vanished(partition: Partition) -> Iterator[Anomaly]:
@@ -217,12 +217,12 @@ def _vanished(partition: Partition) -> Iterator[Anomaly]:
             if offset in returned or poll.end > final.index:
                 continue
             if [partition.key, offset, record] in map(list, _returned(poll)):
-                sentence = (
+                message = (
                     f"a consumer got record {record} at offset {offset} of partition {partition.key}, but a later poll "
                     "of the whole partition did not return it"
                 )
                 steps = [(poll, f"returned {record}"), (final, "read the whole partition")]
-                yield anomaly("lost", partition.key, sentence, steps)
+                yield anomaly("lost", partition.key, message, steps)
 
 
 class _Stored(NamedTuple):
@@ -273,7 +273,7 @@ def _sent_in_order(partition: Partition, offsets: dict[Any, list[int]]) -> Itera
             batches[batch] = b
         a = previous if highest is None else max(previous, highest, key=attrgetter("offset"))
         if b.offset < a.offset:
-            sentence = (
+            message = (
                 f"record {b.record} was sent to partition {partition.key} after record {a.record}, "
                 "but got a lower offset"
             )
@@ -283,7 +283,7 @@ def _sent_in_order(partition: Partition, offsets: dict[Any, list[int]]) -> Itera
                 (b.send, f"sent {b.record} later"),
                 (b.by, f"shows {b.record} at offset {b.offset}"),
             ]
-            yield anomaly("reordered", partition.key, sentence, steps)
+            yield anomaly("reordered", partition.key, message, steps)
 
 
 def _consumers(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterator[Anomaly]:
@@ -308,13 +308,13 @@ def _consumers(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterat
             for (a, first), (b, then) in pairwise([*before, *found]):
                 steps = [(first, f"returned offset {a}"), (then, f"then returned offset {b}")]
                 if b <= a:
-                    sentence = f"client {op.process} went back to an earlier offset of partition {key}: it got {a}, and then {b}"
-                    yield anomaly("reordered", key, sentence, steps)
+                    message = f"client {op.process} went back to an earlier offset of partition {key}: it got {a}, and then {b}"
+                    yield anomaly("reordered", key, message, steps)
                 elif between := known[key][bisect_right(known[key], a) : bisect_left(known[key], b)]:
                     record, by = next(iter(partitions[key].at[between[0]].items()))
-                    sentence = f"client {op.process} skipped record {record} of partition {key}: it got offset {a}, and then offset {b}"
+                    message = f"client {op.process} skipped record {record} of partition {key}: it got offset {a}, and then offset {b}"
                     yield anomaly(
-                        "skipped", key, sentence, [*steps, (by, f"shows {record} at offset {between[0]}")]
+                        "skipped", key, message, [*steps, (by, f"shows {record} at offset {between[0]}")]
                     )
             mine[key] = found[-1]
 
@@ -345,8 +345,8 @@ def _circular(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterato
                 (poll, f"{reader} polled {why.new}"),
             ]
             said.append(f"{reader} polled {why.new}, which {writer} sent")
-        sentence = (
+        message = (
             f"{len(said)} transactions polled each other's records, so at least one of them saw records that were not "
             f"yet committed: {'; '.join(said)}"
         )
-        yield anomaly(cycle.name, cycle.steps[0][1].key, sentence, steps)
+        yield anomaly(cycle.name, cycle.steps[0][1].key, message, steps)

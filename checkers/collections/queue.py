@@ -243,9 +243,9 @@ def _lost(
         sent, delivered = [op for op in sends[m.value] if op.possible], takes.get(m.value, [])
         times = f"sent {how_often(len(sent))}, but delivered {how_often(len(delivered))}"
         what = times if delivered else "acknowledged and never delivered"
-        sentence = f"message {m.value} was {what}, although {proof.why}"
+        message = f"message {m.value} was {what}, although {proof.why}"
         steps = [*((op, "sent it") for op in sent), *((op, "delivered it") for op in delivered)]
-        yield anomaly("lost", m.value, sentence, [*steps, *proof.steps])
+        yield anomaly("lost", m.value, message, [*steps, *proof.steps])
     named = sum(not held(proof.event) for _, proof in missing)
     most, number = max(
         (
@@ -259,21 +259,21 @@ def _lost(
         return
     proof = missing[number - 1][1]
     takers = [op for op in unanswered if op.index < proof.event]
-    sentence = (
+    message = (
         f"at least {most} of {number} undelivered messages {'is' if most == 1 else 'are'} lost: {proof.why}, and the operations "
         f"without an answer can have taken only {number - most} of them"
     )
     steps = [(m.send, f"sent {m.value}, which was never delivered") for m, _ in missing[:number]]
     open_takes = [(op, "has no answer, so it may have taken a message") for op in takers]
-    yield anomaly("lost", None, sentence, [*proof.steps, *steps[: len(takers) + 1], *open_takes])
+    yield anomaly("lost", None, message, [*proof.steps, *steps[: len(takers) + 1], *open_takes])
 
 
 def _lost_old(old: Counter[Any], ops: list[Operation], emptied: int) -> Iterator[Anomaly]:
     """Finds messages from before the test that were never delivered, although the queue was empty at the event `emptied`."""
     for op in ops:
         for value in +old if op.index == emptied else ():
-            sentence = f"message {value} was in the queue before the test and never delivered, although the queue was emptied"
-            yield anomaly("lost", value, sentence, [(op, "found the queue empty")])
+            message = f"message {value} was in the queue before the test and never delivered, although the queue was emptied"
+            yield anomaly("lost", value, message, [(op, "found the queue empty")])
 
 
 def _falsely_empty(
@@ -301,8 +301,8 @@ def _falsely_empty(
             assert message.take is not None
             steps += [(message.send, "acknowledged"), (message.take, f"took {message.value} later")]
         message = longest[bisect_left(kept, (empty.index,)) - 1][2]
-        sentence = f"the queue was reported as empty, although message {message.value} was in it"
-        yield anomaly("false-empty", message.value, sentence, steps)
+        said = f"the queue was reported as empty, although message {message.value} was in it"
+        yield anomaly("false-empty", message.value, said, steps)
 
 
 def _wrong(value: Any, by: list[Operation], sends: list[Operation]) -> Anomaly | None:
@@ -311,22 +311,22 @@ def _wrong(value: Any, by: list[Operation], sends: list[Operation]) -> Anomaly |
     possible = [op for op in sends if op.possible]
     sent = next(iter(possible or sends), None)
     if sent is None or sent.index > by[0].end:
-        sentence = f"message {value} was delivered, but nobody had sent it"
-        return anomaly("phantom", value, sentence, [first])
+        message = f"message {value} was delivered, but nobody had sent it"
+        return anomaly("phantom", value, message, [first])
     if not sent.possible:
-        sentence = f"message {value} was delivered, although sending it had failed"
-        return anomaly("failed-but-delivered", value, sentence, [(sent, "failed"), first])
+        message = f"message {value} was delivered, although sending it had failed"
+        return anomaly("failed-but-delivered", value, message, [(sent, "failed"), first])
     for number, take in enumerate(by):
         tries = bisect_left(possible, take.end, key=lambda op: op.index)
         if number >= tries:
             again = tries < len(possible)
             delivered = how_often(number + 1 if again else len(by))
-            sentence = (
+            message = (
                 f"message {value} was sent {how_often(tries)}, but delivered {delivered}"
                 f"{' before it was sent again' if again else ''}"
             )
             steps = [(sent, f"sent {how_often(tries)}"), first, (take, "delivered it again")]
-            return anomaly("duplicate", value, sentence, steps)
+            return anomaly("duplicate", value, message, steps)
     return None
 
 
@@ -372,11 +372,11 @@ def _reordered(
             continue
         assert m.take is not None
         assert other.take is not None
-        sentence = f"message {m.value} was sent before {other.value}, but delivered after it"
+        message = f"message {m.value} was sent before {other.value}, but delivered after it"
         steps = [
             (m.send, "sent first"),
             (other.send, "sent second"),
             (other.take, f"delivered {other.value} first"),
             (m.take, f"delivered {m.value} second"),
         ]
-        yield anomaly("reordered", m.value, sentence, steps)
+        yield anomaly("reordered", m.value, message, steps)

@@ -3,7 +3,7 @@
 An element is known once its add is acknowledged or a read returns it. It is lost if the last read began after that
 moment and does not show it.
 
-This file judges small histories and explains anomalies. For large histories, checkers/kernels/elements.py first finds the
+This file judges small histories and explains anomalies. For large histories, checkers/collections/kernels.py first finds the
 sets with anomalies.
 """
 
@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.consistency import not_judged_unless_linearizable
-from sunder.checkers.elements import (
+from sunder.checkers.collections.elements import (
     Presence,
     Reads,
     SetCounts,
@@ -25,12 +24,13 @@ from sunder.checkers.elements import (
     presence,
     reads_by_key,
 )
+from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.guarantees import Consistency, SetGuarantee
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, guaranteed
 from sunder.history.history import NEVER, History, Operation
 
 if TYPE_CHECKING:
-    from sunder.checkers.kernels.elements import Sets
+    from sunder.checkers.collections.kernels import Sets
 
 
 class SetFull:
@@ -167,7 +167,7 @@ def _without_duplicates(reads: Reads) -> Reads:
 
 
 def _compiled(history: History) -> Sets:
-    from sunder.checkers.kernels.elements import sets  # noqa: PLC0415  loads numba
+    from sunder.checkers.collections.kernels import sets  # noqa: PLC0415  loads numba
 
     return sets(history)
 
@@ -304,25 +304,25 @@ class SetOrder:
         known = "was read" if earlier.reads_only else "was acknowledged"
         steps: list[Step] = [(read.op, f"does not show {missing}"), (earlier.op, f"{missing} {known}")]
         if later.reads_only:
-            sentence = (
+            message = (
                 f"Stale read: read of {key} (event {read.op.index}) does not show {missing}, which {known} before "
                 f"(event {earlier.op.index})"
             )
             if missing in self._first:
                 steps.append((self._first[missing].op, f"shows {missing}, so it was not lost"))
-            return anomaly("stale-read", key, sentence, steps)
+            return anomaly("stale-read", key, message, steps)
         new = later.op.invoke.value
-        sentence = (
+        message = (
             f"Missing earlier element: read of {key} (event {read.op.index}) shows {new} but not {missing}, which "
             f"{known} (event {earlier.op.index}) before the add of {new} began (event {later.op.index})"
         )
-        return anomaly("out-of-order", key, sentence, [*steps, (later.op, f"added {new} later")])
+        return anomaly("out-of-order", key, message, [*steps, (later.op, f"added {new} later")])
 
 
 def _contradictory(first: Operation, second: Operation, one: Any, other: Any) -> Anomaly:
-    sentence = (
+    message = (
         f"Contradictory reads: one read of {first.key} (event {first.index}) shows {one} but not {other}, and another "
         f"(event {second.index}) shows {other} but not {one}"
     )
     steps: list[Step] = [(first, f"shows {one} but not {other}"), (second, f"shows {other} but not {one}")]
-    return anomaly("contradictory-reads", first.key, sentence, steps)
+    return anomaly("contradictory-reads", first.key, message, steps)

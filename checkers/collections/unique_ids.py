@@ -29,9 +29,9 @@ class UniqueIds:
                 continue
             generated += 1
             if (other := first.setdefault(op.value, op)) is not op:
-                sentence = f"id {op.value} was generated twice (events {other.index} and {op.index})"
+                message = f"id {op.value} was generated twice (events {other.index} and {op.index})"
                 steps = [(other, "generated it first"), (op, "generated it again")]
-                found.append(anomaly("duplicate", op.value, sentence, steps))
+                found.append(anomaly("duplicate", op.value, message, steps))
         stamped = [
             (op, stamp)
             for op in history.select("generate")
@@ -75,7 +75,7 @@ def _backwards(stamped: list[tuple[Operation, tuple[Decimal, ...]]]) -> list[Ano
         before = bisect_left(ended, op.index, key=lambda each: each[0].end)
         other, latest = highest[before - 1]
         if before and latest > stamp:
-            sentence = f"Time stamps went back: {op.value} (event {op.index}) was returned after {other.value} (event {other.index})"
+            message = f"Time stamps went back: {op.value} (event {op.index}) was returned after {other.value} (event {other.index})"
             steps = [(other, "was answered first"), (op, "began later, but got a smaller id")]
-            found.append(anomaly("went-back", None, sentence, steps))
+            found.append(anomaly("went-back", None, message, steps))
     return found

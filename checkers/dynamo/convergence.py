@@ -12,7 +12,7 @@ The guarantee has these options:
 - `comes_to_rest` requires that anti-entropy stops sending keys after the last write.
 - `digests_seconds` requires that the digests of all nodes agree at least once during a recovery that lasts at least
   this many seconds.
-- `seconds_max` limits the time from the last heal until all replicas agree (checkers/agreement.py).
+- `seconds_max` limits the time from the last heal until all replicas agree (checkers/health/agreement.py).
 """
 
 from collections.abc import Sequence
@@ -21,11 +21,11 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.agreement import Measured, measure, rounds
-from sunder.checkers.faults import evidence, seen_after
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
+from sunder.checkers.health.agreement import Measured, measure, rounds
+from sunder.checkers.health.faults import evidence, seen_after
 from sunder.checkers.observations import Stage, homes, stage
-from sunder.checkers.supersession import Expiry, Graph, supersession_graphs
+from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, promised
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
@@ -114,11 +114,11 @@ def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
             "they answered too slowly or too late; raise the limit, or use fewer keys"
         )
         return []
-    sentence = (
+    message = (
         f"Slow convergence: the replicas must agree within {limit:g} s of the last heal, but {agreed}; "
         f"after {time.differed_seconds:.1f} s, {look.what}"
     )
-    return [anomaly("slow", None, sentence, [(op, "the last difference") for op in look.proof])]
+    return [anomaly("slow", None, message, [(op, "the last difference") for op in look.proof])]
 
 
 def _compare_answers(history: History, counts: ConvergenceCounts, measured: Measured | None) -> Verdict:
@@ -189,12 +189,12 @@ def _different_answers(history: History, key: Any, looks: Sequence[Operation]) -
     if said and not odd.value:
         said.insert(0, f"{odd.node} returned nothing")
     seconds = (odd.invoke.time - _healed_ns(history, odd.index)) / 1e9
-    sentence = (
+    message = (
         f"Diverged replicas: {odd.node} still returns other data for {key} than {', '.join(same)}, {seconds:.1f} s "
         f"after the heal: {'; '.join(said) or 'the same values in another order'}"
     )
     return anomaly(
-        "diverged", key, sentence, [(o, f"what {o.node} returned at the end") for o in (odd, usual)]
+        "diverged", key, message, [(o, f"what {o.node} returned at the end") for o in (odd, usual)]
     )
 
 
@@ -223,7 +223,7 @@ def _diverged_keys(
     name, since = AGREED_AT.get(mechanism, ("read", "after recovery"))
     when = "after the heal" if name == "quiet" else "after the final reads"
     after, at_home = stage(history, name), homes(history)
-    graphs, expiry = supersession_graphs(history), history.once(Expiry)
+    graphs, expiry = version_graphs(history), history.once(Expiry)
     deleted = {node: frozenset(look.meta.get("deleted") or ()) for node, look in after.replicas.items()}
     pending = after.keys_with_hints
     if not at_home:
@@ -266,10 +266,10 @@ def _unsettled_ring(history: History) -> list[Anomaly]:
     seen: list[dict[str, Any]] = [each for each in seen_after(last).values() if isinstance(each, dict)]
     rings = sorted({f"epoch {ring['epoch']} {ring['phase']}" for ring in seen})
     waits = {f"{m} {what}" for ring in seen for m, what in ring.get("waiting", {}).items()}
-    sentence = f"Ring not settled: after the heal the nodes still report {', '.join(rings) or 'no ring'}"
+    message = f"Ring not settled: after the heal the nodes still report {', '.join(rings) or 'no ring'}"
     if waits:
-        sentence += f"; {min(waits)}"
-    return [anomaly("ring-unsettled", None, sentence, [(last, "all nodes were running and connected")])]
+        message += f"; {min(waits)}"
+    return [anomaly("ring-unsettled", None, message, [(last, "all nodes were running and connected")])]
 
 
 def _different_digests(measured: Measured, seconds: float, undecided: list[str]) -> list[Anomaly]:
@@ -282,8 +282,8 @@ def _different_digests(measured: Measured, seconds: float, undecided: list[str])
             f"to find out whether they ever agree, raise --recovery-time above {seconds:g}s"
         )
         return []
-    sentence = f"Different digests: {look.what}, {time.differed_seconds:.1f} s after the heal"
-    return [anomaly("digests-differ", None, sentence, [(o, f"the digests of {o.node}") for o in look.proof])]
+    message = f"Different digests: {look.what}, {time.differed_seconds:.1f} s after the heal"
+    return [anomaly("digests-differ", None, message, [(o, f"the digests of {o.node}") for o in look.proof])]
 
 
 def _endless_anti_entropy(history: History) -> list[Anomaly]:
@@ -298,11 +298,11 @@ def _endless_anti_entropy(history: History) -> list[Anomaly]:
     steps = [
         (o, f"{o.node} has sent {o.value} keys so far, though nothing is written") for o in _growing(turns)
     ]
-    sentence = (
+    message = (
         f"Endless anti-entropy: the nodes sent {sent[-1] - sent[0]} more keys during {len(sent) - 1} observations, "
         f"though nothing was written"
     )
-    return [anomaly("restless", None, sentence, steps)]
+    return [anomaly("restless", None, message, steps)]
 
 
 def _growing(turns: list[tuple[Operation, ...]]) -> list[Operation]:
@@ -347,8 +347,8 @@ def _diverged(
             context.append(
                 (graph.final, "read the key from all its home replicas; after this read, they must agree")
             )
-    sentence = f"Diverged replicas: copies of {key} still differ {since}: {'; '.join(differences)}"
-    return anomaly("diverged", key, sentence, steps, context=context)
+    message = f"Diverged replicas: copies of {key} still differ {since}: {'; '.join(differences)}"
+    return anomaly("diverged", key, message, steps, context=context)
 
 
 _Holders = dict[str | None, Operation]
@@ -374,7 +374,7 @@ def _lost_hints(
     history: History, counts: ConvergenceCounts, undecided: list[str], bound_seconds: float | None
 ) -> list[Anomaly]:
     """Finds durable hints that were not delivered."""
-    quiet, graphs = stage(history, "quiet"), supersession_graphs(history)
+    quiet, graphs = stage(history, "quiet"), version_graphs(history)
     found: list[Anomaly] = []
     for (target, key), hints in _hints(history).items():
         counts.hints_seen += sum(map(len, hints.values()))
@@ -474,8 +474,8 @@ def _explain_hints(
         (graph.puts[v], f"wrote the value that {target} holds instead") for v in held if v in graph.puts
     ]
     more = len(missing) - len(named)
-    sentence = (
+    message = (
         f"{'Lost' if lost else 'Undelivered'} hint: {holder} kept {ids(named)}{f' and {more} more' if more else ''} "
         f"of {key} as a hint for {target} (event {last.index}); {fate}"
     )
-    return anomaly(kind, key, sentence, steps, context=context)
+    return anomaly(kind, key, message, steps, context=context)

@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
 from sunder.checkers.observations import homes, silent_hint_holders, stage
-from sunder.checkers.supersession import supersession_graphs
+from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, promised
 from sunder.history.history import History, Operation
 
@@ -33,7 +33,7 @@ class Durability:
         asked = guarantee_of(history, self.name, DurabilityGuarantee)
         measured = "" if promised(history, self.name) else " (which this system does not promise)"
         counts, found = DurabilityCounts(), Findings(self.rank)
-        for key, graph in supersession_graphs(history).items():
+        for key, graph in version_graphs(history).items():
             acknowledged = [op for _, op in graph.acknowledged()]
             if not acknowledged or any(put.invoke.meta.get("ttl_seconds") for put in graph.puts.values()):
                 continue
@@ -68,7 +68,7 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
     id, have = put.invoke.value, [node for node in has if has[node]]
     verb = "have" if len(have) > 1 else "has"
     where = f"only {', '.join(have)} still {verb} it" if have else "no home replica has it"
-    sentence = f"Lost copy: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
+    message = f"Lost copy: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
     copies = "one copy" if wanted == 1 else f"{wanted} copies"
     steps: list[Step] = [
         (put, f"acknowledged: W={wanted} needs {copies}; a hint on another node counts as one")
@@ -86,4 +86,4 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
         for target, key, held in look.value
         if key == put.key and id in held and not has.get(target, True)
     ]
-    return anomaly("too-few-copies", put.key, sentence, steps, context=hints[-1:])
+    return anomaly("too-few-copies", put.key, message, steps, context=hints[-1:])

@@ -10,7 +10,7 @@ import msgspec
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude
 from sunder.history.history import History, Malformed, Operation
 
-SENTENCES = {
+MESSAGES = {
     "forgotten-data": "Forgotten data: {node} restarted without {what}, {why}",
     "unsafe-write": "Unsafe write: {node} acknowledged {what}, but {why}",
     "incomplete-move": "Incomplete move: {node} became a home replica of the key without {what}",
@@ -41,7 +41,7 @@ class Broken(msgspec.Struct, frozen=True):
 
 class Promises:
     name = "promises"
-    rank = tuple(SENTENCES)
+    rank = tuple(MESSAGES)
 
     def check(self, history: History) -> Verdict:
         looks = history.observed("promise")
@@ -54,7 +54,7 @@ def _anomaly(history: History, look: Operation) -> Anomaly | None:
     """Describes a broken promise. Returns None if it concerns a value that no client has written."""
     try:
         broken = msgspec.convert(look.value, Broken)
-        sentence = SENTENCES[broken.kind]
+        message = MESSAGES[broken.kind]
     except (msgspec.ValidationError, KeyError) as problem:
         raise Malformed(f"event {look.index} is not a broken promise: {problem}") from None
     writes = _writes(history, look, broken.ids)
@@ -72,7 +72,7 @@ def _anomaly(history: History, look: Operation) -> Anomaly | None:
     steps += [(op, "the affected write") for op in writes]
     before = [op for op in history.nemesis if op.index < look.index and not op.invoke.meta.get("heal")]
     context: list[Step] = [(op, "the last fault before this") for op in before[-1:]]
-    text = sentence.format(node=look.node, what=what, why=broken.why)
+    text = message.format(node=look.node, what=what, why=broken.why)
     return anomaly(broken.kind, look.key, text, steps, context=context)
 
 

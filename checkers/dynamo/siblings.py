@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.observations import keys_with_hints
-from sunder.checkers.resurrection import old_value
-from sunder.checkers.supersession import Descent, Graph, Reply, supersession_graphs
+from sunder.checkers.registers.resurrection import old_value
+from sunder.checkers.registers.version_graph import Descent, Graph, Reply, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
 from sunder.history.op import BUILT_IN
@@ -41,7 +41,7 @@ class Siblings:
         owing = keys_with_hints(history)
         counts, found = SiblingCounts(), Findings(self.rank)
         waiting: list[str] = []
-        for graph in supersession_graphs(history).values():
+        for graph in version_graphs(history).values():
             for reply in graph.replies:
                 counts.replies += 1
                 counts.replies_with_siblings += len(reply.ids) > 1
@@ -102,11 +102,11 @@ def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: An
         ),
         (v, f"wrote {ancestor}, which {write} replaced"),
     ]
-    sentence = (
+    message = (
         f"False siblings: {reply.op.f} of {graph.key} (event {reply.op.index}) returned both {ancestor} and {write}, "
         f"although {write} had replaced {ancestor}"
     )
-    return anomaly("false-concurrency", graph.key, sentence, steps)
+    return anomaly("false-concurrency", graph.key, message, steps)
 
 
 def _unresolved(graph: Graph, final: Operation) -> list[Anomaly]:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
-from sunder.checkers.faults import struck
+from sunder.checkers.health.faults import struck
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, met, unmet
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
@@ -290,8 +290,8 @@ def _unavailable(key: Any, tries: list[Operation], worked: Operation) -> Anomaly
     error = next((op.complete.error for op in reversed(tries) if op.complete and op.complete.error), None)
     said = f" ({error})" if error else ""
     attempts = f"all {len(tries)} attempts" if len(tries) > 1 else "the only attempt"
-    sentence = f"Unavailable key: {key} could not be read after the heal; {attempts} failed{said}"
+    message = f"Unavailable key: {key} could not be read after the heal; {attempts} failed{said}"
     context: list[Step] = [(op, "the first attempt") for op in tries[:-1][:1]]
     return anomaly(
-        "unavailable-after-heal", key, sentence, steps, context=context, obligation=Availability.name
+        "unavailable-after-heal", key, message, steps, context=context, obligation=Availability.name
     )

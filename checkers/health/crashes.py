@@ -10,10 +10,10 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from sunder.checkers import expected, logs
-from sunder.checkers.expected import Window
-from sunder.checkers.faults import evidence, family_of
 from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
+from sunder.checkers.health import expected, logs
+from sunder.checkers.health.expected import Window
+from sunder.checkers.health.faults import evidence, family_of
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -228,14 +228,14 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
     how = ", ".join(filter(None, (ended.how, FATAL_SIGNALS.get(ended.how))))
     what = f"{who} exited{logs.when(ended.at_ns)}{f' ({how})' if how else ''}"
     if alarm is None:
-        sentence = f"Crash: {what}, although sunder did not stop it"
+        message = f"Crash: {what}, although sunder did not stop it"
     elif alarm.kind == "last" and not alarm.where:
-        sentence = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
+        message = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
     else:
-        sentence = f"Crash: {what}: {logs.quoted(alarm)}"
+        message = f"Crash: {what}: {logs.quoted(alarm)}"
     context = logs.last_fault(history, ended.at_ns)
     found = anomaly(
-        "crash", None, sentence, [(seen.look, what)], context=context, obligation=f"node:{ended.node}"
+        "crash", None, message, [(seen.look, what)], context=context, obligation=f"node:{ended.node}"
     )
     return logs.with_trace(found, alarm) if alarm else found
 

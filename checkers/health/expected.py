@@ -1,10 +1,10 @@
-"""Decides whether a system has declared an exit or an alarm as expected (docs/checkers.md)."""
+"""Decides whether a system has declared an exit or an alarm as expected (docs/reference/checkers.md)."""
 
 from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.faults import description, evidence, family_of, seen_after, struck
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
+from sunder.checkers.health.faults import description, evidence, family_of, seen_after, struck
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
@@ -40,7 +40,7 @@ def windows(history: History, node: str) -> list[Window]:
     """Returns the times in which a node may exit: each declared fault until its end, and the node's next start."""
     found: list[Window] = []
     for expected in guarantee_of(history, "crashes", CrashGuarantee).expected:
-        for fault in harms(history):
+        for fault in disruptions(history):
             hit = nodes_hit(fault, history.header.nodes)
             if family_of(fault) != expected.fault or not (node in hit or expected.any_node):
                 continue
@@ -51,7 +51,7 @@ def windows(history: History, node: str) -> list[Window]:
     return found
 
 
-def harms(history: History) -> list[Operation]:
+def disruptions(history: History) -> list[Operation]:
     """Returns the faults that may have taken effect, without their heals."""
     return [op for op in history.nemesis if op.possible and not op.invoke.meta.get("heal")]
 

@@ -26,7 +26,7 @@ UNCONFIRMED = "unconfirmed"
 """The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
 
 BACKUP = "backup"
-"""The family of the fault that takes a backup. Healing this fault restores the backup (checkers/restore.py)."""
+"""The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
 HEAL_OF = {
     "partition": "heal-partition",

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, get_args
 
 import msgspec
 
-from sunder.checkers import expected
-from sunder.checkers.faults import description
+from sunder.checkers.health import expected
+from sunder.checkers.health.faults import description
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -195,9 +195,9 @@ def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -
     log = f"{first.file} on {node}" if first.file else f"the log of {node}"
     place = f"line {first.line} of {log}" if first.line else f"the Antithesis SDK on {node}"
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
-    sentence = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quoted(first)}{more}"
+    message = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quoted(first)}{more}"
     context = [] if first.at_ns is None else last_fault(history, first.at_ns)
-    found = anomaly(first.kind, None, sentence, [(look, place)], context=context, obligation=f"log:{node}")
+    found = anomaly(first.kind, None, message, [(look, place)], context=context, obligation=f"log:{node}")
     return with_trace(found, first)
 
 
@@ -216,7 +216,7 @@ def quoted(alarm: Match) -> str:
 
 def last_fault(history: History, at_ns: int) -> list[Step]:
     """Returns the last fault before a time, as the context of an anomaly."""
-    earlier = [op for op in expected.harms(history) if op.invoke.time <= at_ns]
+    earlier = [op for op in expected.disruptions(history) if op.invoke.time <= at_ns]
     return [(op, "the last fault before it") for op in earlier[-1:]]
 
 

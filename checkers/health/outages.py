@@ -16,7 +16,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.faults import description, faults_without_effect, name_of, struck
+from sunder.checkers.health.faults import description, faults_without_effect, name_of, struck
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, guaranteed
 from sunder.history.history import History, Operation
 
@@ -358,7 +358,7 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
 def _too_long(fault: Fault, outage: Outage, allowed: float) -> Anomaly:
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
-    sentence = f"Outage: {what} for {outage.ns / 1e9:.3g} s after {fault}{back}; the limit is {allowed:g} s"
+    message = f"Outage: {what} for {outage.ns / 1e9:.3g} s after {fault}{back}; the limit is {allowed:g} s"
     steps: list[Step] = [
         (fault.op, "the last fault before the outage"),
         (outage.before, "the last operation that succeeded before the outage"),
@@ -368,4 +368,4 @@ def _too_long(fault: Fault, outage: Outage, allowed: float) -> Anomaly:
         slowest.setdefault(op.node, op)
     steps += [(op, "did not succeed during the outage") for op in [*slowest.values()][:WAITING_SHOWN]]
     context = [(outage.after, "the first operation that succeeded after the outage")] if outage.after else []
-    return anomaly("outage", None, sentence, steps, context=context)
+    return anomaly("outage", None, message, steps, context=context)

@@ -6,7 +6,7 @@ node how many were intact, and which were not.
 
 import msgspec
 
-from sunder.checkers.formation import serving
+from sunder.checkers.health.formation import serving
 from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, met, unmet
 from sunder.history.history import History, Operation
 
@@ -64,8 +64,8 @@ class Preload:
 
 def _damage(kind: str, read: Operation, keys: tuple[str, ...], asked: int) -> Anomaly:
     what = "returned nothing" if kind == "lost" else "returned other data"
-    sentence = (
+    message = (
         f"Preloaded data is {kind}: at the end of the run, {read.node} {what} for {len(keys)} of {asked} values "
         f"({ids(keys)})"
     )
-    return anomaly(kind, keys[0], sentence, [(read, f"{read.node} {what} for {ids(keys)}")])
+    return anomaly(kind, keys[0], message, [(read, f"{read.node} {what} for {ids(keys)}")])

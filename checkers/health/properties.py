@@ -1,4 +1,4 @@
-"""Checks the properties that users define for their database (docs/properties.md).
+"""Checks the properties that users define for their database (docs/guides/properties.md).
 
 During the run, the harness polls every node repeatedly, and records each answer that differs from the node's previous answer.
 """
@@ -8,9 +8,9 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from sunder.checkers.faults import HEAL_OF, description, evidence, family_of
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
-from sunder.checkers.restore import Restored, restores
+from sunder.checkers.health.faults import HEAL_OF, description, evidence, family_of
+from sunder.checkers.health.restore import Restored, restores
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -55,18 +55,18 @@ class Properties:
             answers.setdefault(str(op.key), []).append(op)
         restored = restores(history)
         found: list[Anomaly] = []
-        for name, sentence in promised.always.items():
-            found += _contradictions(name, sentence, answers.get(name, []), restored)
+        for name, message in promised.always.items():
+            found += _contradictions(name, message, answers.get(name, []), restored)
         emptied = [(op.index, _end_of_loss(history, op)) for op in history.nemesis if op.f in LOSES_DATA]
-        for name, sentence in promised.grows.items():
+        for name, message in promised.grows.items():
             own = answers.get(name, [])
             undone = [(each.begin, _settled(each, own) + 1) for each in restored]
-            found += _steps_back(name, sentence, own, [*emptied, *undone])
-        for name, sentence in (promised.always | promised.grows).items():
-            found += _violations(name, sentence, answers.get(name, []), restored)
+            found += _steps_back(name, message, own, [*emptied, *undone])
+        for name, message in (promised.always | promised.grows).items():
+            found += _violations(name, message, answers.get(name, []), restored)
         never = [
-            sentence
-            for name, sentence in promised.sometimes.items()
+            message
+            for name, message in promised.sometimes.items()
             if not any(op.value for op in answers.get(name, []))
         ]
         calls = _calls(history)
@@ -179,7 +179,7 @@ IN_FLIGHT_NS = 1_000_000_000
 
 
 def _violations(
-    name: str, sentence: str, answers: list[Operation], restored: Sequence[Restored]
+    name: str, message: str, answers: list[Operation], restored: Sequence[Restored]
 ) -> Iterator[Anomaly]:
     """Finds answers that say that the property does not hold. While a restore replaces the data, it need not hold."""
     last = {op.node: op for op in answers}
@@ -189,11 +189,11 @@ def _violations(
             and (op is not last[op.node] or each.end == NEVER)
             for each in restored
         ):
-            yield _violated(name, sentence, op)
+            yield _violated(name, message, op)
 
 
 def _contradictions(
-    name: str, sentence: str, answers: list[Operation], restored: Sequence[Restored]
+    name: str, message: str, answers: list[Operation], restored: Sequence[Restored]
 ) -> Iterator[Anomaly]:
     """Finds facts that contradict each other. A restore undoes the facts that were first seen after its backup began."""
     first: dict[str, tuple[Operation, Any]] = {}
@@ -218,7 +218,7 @@ def _contradictions(
             other, known = first.setdefault(position, (op, value))
             if known != value:
                 before, now = _differing(known, value)
-                said = f"Broken promise: {sentence}. For {position}, {other.node} said {before}, but {op.node} said {now}"
+                said = f"Broken promise: {message}. For {position}, {other.node} said {before}, but {op.node} said {now}"
                 steps = [(other, f"{position}: {before}"), (op, f"{position}: {now}")]
                 yield anomaly("contradiction", name, said, steps, obligation=f"property:{name}")
 
@@ -236,10 +236,10 @@ def _without(fact: dict[str, Any], same: set[str]) -> dict[str, Any]:
     return {key: value for key, value in fact.items() if key not in same}
 
 
-def _violated(name: str, sentence: str, op: Operation) -> Anomaly:
+def _violated(name: str, message: str, op: Operation) -> Anomaly:
     reason = f": {op.meta['violated']}" if op.meta["violated"] else ""
     step = (op, f"{op.node} showed that this does not hold{reason}")
-    said = f"Broken promise on {op.node}: {sentence}{reason}"
+    said = f"Broken promise on {op.node}: {message}{reason}"
     return anomaly("violated", name, said, [step], obligation=f"property:{name}")
 
 
@@ -261,7 +261,7 @@ LOSES_DATA = frozenset(
 
 
 def _steps_back(
-    name: str, sentence: str, answers: list[Operation], emptied: list[tuple[int, int]]
+    name: str, message: str, answers: list[Operation], emptied: list[tuple[int, int]]
 ) -> Iterator[Anomaly]:
     """Finds numbers that became smaller on a node, unless a fault may have changed its data in the meantime."""
     highest: dict[str | None, Operation] = {}
@@ -273,7 +273,7 @@ def _steps_back(
             highest[op.node] = op
         elif op.value < before.value:
             said = (
-                f"Broken promise on {op.node}: {sentence}, but it went back from {before.value} to {op.value}"
+                f"Broken promise on {op.node}: {message}, but it went back from {before.value} to {op.value}"
             )
             steps = [(before, f"was {before.value}"), (op, f"was only {op.value}")]
             yield anomaly("went-back", name, said, steps, obligation=f"property:{name}")

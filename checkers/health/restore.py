@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.checkers.faults import BACKUP, evidence, family_of, heals_of, seen_after, unhealed
+from sunder.checkers.health.faults import BACKUP, evidence, family_of, heals_of, seen_after, unhealed
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -97,22 +97,22 @@ def _failure(history: History, attempts: list[Operation]) -> Iterator[Anomaly]:
     """Yields an anomaly if a restore failed repeatedly, even after all other faults had ended."""
     calm = [op for op in attempts if op.index > history.phases.get("heal", NEVER) and op.type == "ok"]
     if len(calm) > 1 and not unhealed(history) and not any(each in _error(calm[-1]) for each in MISTAKES):
-        sentence = (
+        message = (
             f"Backup cannot be restored: `restore` failed {how_often(len(attempts))}, even after all other faults had "
             f"ended, at last {_error(calm[-1])}"
         )
         steps = [(calm[0], "the restore failed, although no fault was active"), (calm[-1], "it failed again")]
-        yield anomaly("restore-failed", None, sentence, steps)
+        yield anomaly("restore-failed", None, message, steps)
 
 
 def _losses(markers: list[tuple[Operation, Marked]]) -> Iterator[Anomaly]:
     for op, marked in markers:
         if {*marked.states.values()} == {"empty"}:
-            sentence = (
+            message = (
                 f"Lost in a restore: {marked.key} was written and read before the backup began, but after the restore "
                 f"{marked.nodes('empty')} returned nothing for it"
             )
-            yield anomaly("lost", marked.key, sentence, [(op, f"no node has {marked.key} any more")])
+            yield anomaly("lost", marked.key, message, [(op, f"no node has {marked.key} any more")])
 
 
 def _proof(history: History, done: list[Restored], failed: list[Operation], markers: list[Marked]) -> Proof:

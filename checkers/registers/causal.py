@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.overwrites import is_plain, sessions_of
-from sunder.checkers.registers import written
+from sunder.checkers.registers.model import written
+from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.transactions import transaction
 from sunder.checkers.transactions.isolation import Transactions
 from sunder.checkers.verdict import (

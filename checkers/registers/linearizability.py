@@ -2,7 +2,7 @@
 
 Keys are judged one by one, because a history is linearizable if each of its keys is. An unanswered operation may take
 effect late or never. `checkers/search.py` searches for a valid order of the operations. Each key is a register
-(checkers/registers.py), unless the user supplies a model of another object (checkers/models.py).
+(checkers/registers/model.py), unless the user supplies a model of another object (checkers/models.py).
 
 Source: Herlihy and Wing, "Linearizability", 1990.
 """
@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sunder.checkers import models, versions
+from sunder.checkers import models
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
-from sunder.checkers.registers import (
+from sunder.checkers.registers import versions
+from sunder.checkers.registers.model import (
     ANY,
     KINDS,
     Register,
@@ -28,7 +29,7 @@ from sunder.checkers.verdict import Anomaly, OverBudget, Undecidable, Verdict, c
 from sunder.history.history import History, Operation
 
 if TYPE_CHECKING:
-    from sunder.checkers.zones import Undecided
+    from sunder.checkers.registers.zones import Undecided
 
 QUICK_STATES_MAX = 20_000
 """The number of states to visit for a register in a small history, before compiled kernels are tried."""
@@ -42,7 +43,7 @@ class Linearizability:
         guarantee = guarantee_of(history, self.name, RegisterGuarantee)
 
         def judge_with_kernels(history: History) -> Undecided:
-            from sunder.checkers.zones import undecided  # noqa: PLC0415  loads numpy
+            from sunder.checkers.registers.zones import undecided  # noqa: PLC0415  loads numpy
 
             return undecided(history, guarantee)
 
@@ -60,7 +61,7 @@ class Linearizability:
         first_try = None if guarantee.model or left is not None else QUICK_STATES_MAX
         found, undecided, exhausted = _judge_all(objects, guarantee, first_try)
         if exhausted and first_try is not None:
-            # checkers/zones.py judges most registers without a search, but loading numpy takes time. So use it only if
+            # checkers/registers/zones.py judges most registers without a search, but loading numpy takes time. So use it only if
             # the first search has reached its limit.
             left = history.run_kernels(judge_with_kernels, small=True)
             objects = objects if left is None else left.operations

@@ -111,12 +111,12 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
             took_effect.add(op.index)
             if op.f == "release":
                 if holder is None and next_running("acquire") is None:
-                    sentence = f"client {op.process} released {_named(key)}, although nobody held it"
-                    found.append(anomaly("not-held", key, sentence, [(op, "released the lock")]))
+                    message = f"client {op.process} released {_named(key)}, although nobody held it"
+                    found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None
                 continue
             if holder is not None and next_running("release") is None:
-                sentence = (
+                message = (
                     f"clients {holder.process} and {op.process} held {_named(key)} at the same time: "
                     f"client {op.process} acquired it before client {holder.process} released it"
                     if op.process != holder.process
@@ -126,7 +126,7 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
                     (holder, "acquired the lock, and had not released it yet"),
                     (op, "acquired it as well"),
                 ]
-                found.append(anomaly("two-holders", key, sentence, steps))
+                found.append(anomaly("two-holders", key, message, steps))
             holder = op
     return found
 
@@ -145,14 +145,14 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
                 highest = ended[done]
             done += 1
         if highest is not None and op.value <= highest.value:
-            sentence = f"the fencing token of {_named(key)} did not increase: it was {highest.value}, and then {op.value}"
+            message = f"the fencing token of {_named(key)} did not increase: it was {highest.value}, and then {op.value}"
             steps = [(highest, f"got token {highest.value}"), (op, f"got token {op.value} later")]
         elif (other := given.setdefault(op.value, op)) is not op:
-            sentence = f"two clients got the same fencing token {op.value} for {_named(key)}"
+            message = f"two clients got the same fencing token {op.value} for {_named(key)}"
             steps = [(other, f"got token {op.value}"), (op, f"got token {op.value} too")]
         else:
             continue
-        found.append(anomaly("stale-token", key, sentence, steps))
+        found.append(anomaly("stale-token", key, message, steps))
     return found
 
 

@@ -7,7 +7,7 @@ observed after the last read, only the observations count. A write is lost only 
 allowed.
 
 What may replace a write depends on the store. If it keeps siblings, only a write that names it in its context may
-(checkers/supersession.py). In a plain register, every write may, unless it is certainly older (checkers/overwrites.py).
+(checkers/registers/version_graph.py). In a plain register, every write may, unless it is certainly older (overwrites.py).
 """
 
 from __future__ import annotations
@@ -18,10 +18,17 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.observations import STAGES, Stage, homes, silent_hint_holders, stage
-from sunder.checkers.overwrites import UNORDERED, Overwrites, is_plain, order_of, registers_of, write_text
-from sunder.checkers.overwrites import found as value_found
-from sunder.checkers.registers import written
-from sunder.checkers.supersession import Expiry, Graph, Reply, supersession_graphs
+from sunder.checkers.registers.model import written
+from sunder.checkers.registers.overwrites import (
+    UNORDERED,
+    Overwrites,
+    is_plain,
+    order_of,
+    registers_of,
+    write_text,
+)
+from sunder.checkers.registers.overwrites import found as value_found
+from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
 from sunder.checkers.verdict import (
     Anomaly,
     Findings,
@@ -137,7 +144,7 @@ def _explain_overwritten(
     through, where = f" by {write.node}" if write.node else "", f" through {nodes}" if nodes else ""
     fate = "find no value" if left is None else f"return the older value {value_text(left)}"
     later = f", and so are {len(lost) - 1:,} later ones" if len(lost) > 1 else ""
-    sentence = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; the final reads{where} {fate}"
+    message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; the final reads{where} {fate}"
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),
         (final, f"final state: {value_text(left)}"),
@@ -145,7 +152,7 @@ def _explain_overwritten(
     ]
     saw = [read for read in register.reads if register.only_source(read) is write]
     context: list[Step] = [(read, f"the last read that returned {written(write)}") for read in saw[-1:]]
-    return anomaly(kind, register.key, sentence, steps, context=context)
+    return anomaly(kind, register.key, message, steps, context=context)
 
 
 def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
@@ -154,13 +161,13 @@ def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
     if history.once(is_plain):
         registers = history.once(registers_of)
         return lambda key, ids: key in registers and any(registers[key].lost([*ids] or [None], NEVER))
-    graphs = supersession_graphs(history)
+    graphs = version_graphs(history)
     return lambda key, ids: key in graphs and bool(_uncovered(graphs[key], set(ids), set()))
 
 
 def _all_graphs(history: History, state: _FinalState) -> Iterable[Graph]:
     """Returns the graph of every key that a client used or a node holds."""
-    graphs = dict(supersession_graphs(history))
+    graphs = dict(version_graphs(history))
     for seen in state.stages:
         for look in seen.replicas.values():
             for key in look.value:
@@ -349,5 +356,5 @@ def _explain_loss(
         shows = next(look.op for look in state.looks(graph) if left in look.ids)
         steps += [(other, role), (shows, f"shows {left}")]
     context: list[Step] = [] if saw is None else [(saw.op, f"returned {id}, so the write had taken effect")]
-    sentence = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
-    return anomaly(kind, graph.key, sentence, steps, context=context)
+    message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
+    return anomaly(kind, graph.key, message, steps, context=context)

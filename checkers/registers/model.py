@@ -302,7 +302,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     still_there = any(c.op.invoke.meta.get("final") and c.what.expects == _left(other) for c in calls)
     label = "Lost write" if is_final and not still_there else "Stale read"
     first = "final " if is_final else ""
-    sentence = (
+    message = (
         f"{label}: {first}{op.f} of {register.key} (event {op.index}) {verb} {what}, "
         f"although {operation_text(other.op)} had completed and no later operation {did}"
     )
@@ -313,7 +313,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     ]
     steps += [(c.op, _effect(c.op)) for c in writes[-1:]]
     writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _left(other)]
-    return anomaly("stale-read", register.key, sentence, steps, context=writers[:1])
+    return anomaly("stale-read", register.key, message, steps, context=writers[:1])
 
 
 def _left(call: Call) -> Any:
@@ -335,7 +335,7 @@ def unexplained(register: Register, calls: Sequence[Call], impossible: Call, *, 
     writers = {c.what.writes: c.op for c in register.calls if c.start < impossible.end}
     sources = [writers[c.what.expects] for c in reversed(calls) if c.what.expects in writers]
     label = "Not regular" if regular else "Not linearizable"
-    sentence = (
+    message = (
         f"{label}: no order of the operations on {register.key} explains {operation_text(last)}{together}"
     )
-    return anomaly("stale-read", register.key, sentence, steps, context=[(op, _effect(op)) for op in sources])
+    return anomaly("stale-read", register.key, message, steps, context=[(op, _effect(op)) for op in sources])

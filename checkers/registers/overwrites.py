@@ -7,7 +7,7 @@ checkers of weak consistency levels may rely only on this partial order:
   than (Lamport, "Time, clocks, and the ordering of events in a distributed system", 1978).
 - If the database promises it, a write is also newer than all writes that were acknowledged before it began.
 
-Stores that keep siblings need no such order, because each write names what it replaces (checkers/supersession.py).
+Stores that keep siblings need no such order, because each write names what it replaces (checkers/registers/version_graph.py).
 """
 
 from bisect import bisect_left
@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
-from sunder.checkers.registers import written
+from sunder.checkers.registers.model import written
 from sunder.checkers.verdict import (
     Anomaly,
     Step,

@@ -1,4 +1,4 @@
-"""Checks the session guarantees of plain registers, whose writes overwrite each other (checkers/overwrites.py).
+"""Checks the session guarantees of plain registers, whose writes overwrite each other (checkers/registers/overwrites.py).
 
 A read violates a guarantee if it returns a value that is certainly older than a write that its session must see:
 
@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sunder.checkers.overwrites import WRITES, found, registers_of, sessions_of, write_text
+from sunder.checkers.registers.overwrites import WRITES, found, registers_of, sessions_of, write_text
 from sunder.checkers.verdict import Anomaly, Findings, Step, anomaly, value_text
 from sunder.history.history import History, Operation
 
@@ -123,7 +123,7 @@ def _before(known: list[_Known], op: Operation, most: int) -> list[_Known]:
 def _explain(kind: str, read: Operation, known: _Known, link: _Known | None, proof: list[Step]) -> Anomaly:
     value, missed = value_text(found(read)), write_text(known.write)
     did = "made" if known.through is known.write else "read"
-    sentence = (
+    message = (
         f"{LABELS[kind]}: {read.f} of {read.key} by client {read.process} (event {read.index}) returned {value} "
         f"and missed {missed}, which "
     )
@@ -131,11 +131,11 @@ def _explain(kind: str, read: Operation, known: _Known, link: _Known | None, pro
     if known.through is not known.write:
         steps.append((known.through, f"returned {value_text(found(known.through))}"))
     if link is None:
-        sentence += f"the same client had {did} before"
+        message += f"the same client had {did} before"
     else:
-        sentence += (
+        message += (
             f"client {link.write.process} had {did} before {write_text(link.write)}; "
             f"client {read.process} had already seen this later write (event {link.through.index})"
         )
         steps += [(link.write, "the later write"), (link.through, "shows the later write")]
-    return anomaly(kind, read.key, sentence, [*steps, *proof])
+    return anomaly(kind, read.key, message, [*steps, *proof])

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.observations import Stage, homes, keys_with_hints, stage
-from sunder.checkers.overwrites import order_of
-from sunder.checkers.supersession import Graph, supersession_graphs
+from sunder.checkers.registers.overwrites import order_of
+from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, guaranteed
 from sunder.history.history import History, Operation
 
@@ -39,7 +39,7 @@ class Resurrection:
         counts = ResurrectionCounts()
         found: list[Anomaly] = []
         undecided: list[str] = []
-        for graph in supersession_graphs(history).values():
+        for graph in version_graphs(history).values():
             covered = _covered(graph, mode, at_home.get(graph.key, ()))
             counts.covered += len(covered)
             counts.final_reads += graph.final is not None
@@ -115,8 +115,8 @@ def old_value(
         (write, f"acknowledged; it {did} {id}"),
         (op, f"began after the {write.f} had ended, and still shows {id}"),
     ]
-    sentence = (
+    message = (
         f"{label}: {graph.key} shows {id} after recovery (event {op.index}), "
         f"although an acknowledged {write.f} (event {write.index}) had {did} it"
     )
-    return anomaly(kind, graph.key, sentence, steps + more)
+    return anomaly(kind, graph.key, message, steps + more)

@@ -1,7 +1,7 @@
 """Checks that registers are sequentially consistent: one order of all operations on all keys explains every read.
 
 The order must agree with the order of each session, but not with real time. So reads may be stale. This is the same as
-strong session serializability, if each operation is a transaction (checkers/causal.py). With the guarantee
+strong session serializability, if each operation is a transaction (checkers/registers/causal.py). With the guarantee
 `ordered-sequential`, the writes of each key must also take effect in real time (checkers/consistency.py).
 
 Source: Lamport, "How to make a multiprocessor computer that correctly executes multiprocess programs", 1979.
@@ -9,12 +9,12 @@ Source: Lamport, "How to make a multiprocessor computer that correctly executes 
 
 import msgspec
 
-from sunder.checkers.causal import judge_as_transactions
 from sunder.checkers.consistency import judge_order
 from sunder.checkers.guarantees import RegisterGuarantee
-from sunder.checkers.linearizability import Linearizability
-from sunder.checkers.overwrites import sessions_of
-from sunder.checkers.registers import KINDS, register
+from sunder.checkers.registers.causal import judge_as_transactions
+from sunder.checkers.registers.linearizability import Linearizability
+from sunder.checkers.registers.model import KINDS, register
+from sunder.checkers.registers.overwrites import sessions_of
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
 from sunder.history.history import History, Operation
 

@@ -2,7 +2,7 @@
 
 Each key is judged separately. A read must return the value that its session wrote or read before, or a newer one. This
 applies only if the read and the earlier operation used a common home replica. This file judges stores that keep
-siblings, and checkers/register_sessions.py judges plain registers.
+siblings, and checkers/registers/register_sessions.py judges plain registers.
 
 Source: Terry et al., "Session guarantees for weakly consistent replicated data", 1994.
 """
@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
-from sunder.checkers.overwrites import is_plain, sessions_of
-from sunder.checkers.register_sessions import LABELS, RegisterSessions
-from sunder.checkers.supersession import Descent, Graph, supersession_graphs
+from sunder.checkers.registers.overwrites import is_plain, sessions_of
+from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
+from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, promised
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import BUILT_IN, Process
@@ -89,7 +89,7 @@ class Sessions:
             plain.run()
             counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
             return conclude(history, self, found, _undecided(counts, most), counts=counts)
-        for graph in supersession_graphs(history).values():
+        for graph in version_graphs(history).values():
             wrong = Findings(self.rank) if graph.truncated else found
             _Judge(graph, guarantee, most, counts, wrong, history.once(sessions_of)).run()
             if graph.truncated:
@@ -317,29 +317,29 @@ def explain_session(
         f"ended before the read began, and {'wrote' if source is put else 'returned'} {id}",
     )
     did = "had written" if source is put else "had read"
-    sentence = f"{LABELS[kind]}: get of {key} by client {read.process} (event {read.index}) "
+    message = f"{LABELS[kind]}: get of {key} by client {read.process} (event {read.index}) "
     if id in read.value:
-        sentence += f"returned {id}, which a delete (event {source.index}) had removed before"
+        message += f"returned {id}, which a delete (event {source.index}) had removed before"
         steps = [
             (read, f"returned {id} again"),
             (source, f"removed {id}, and was acknowledged before the read began"),
         ]
     elif later is None:
         who = "the same client" if source.process == read.process else "another client"
-        sentence += (
+        message += (
             f"returned {ids(read.value)} and missed {id}, which {who} {did} before (event {source.index})"
         )
         steps = [(read, f"does not show {id}"), earlier]
     else:
         shown = later.invoke.value
-        sentence += (
+        message += (
             f"shows {shown} (event {later.index}) but not {id}, which client {later.process} {did} "
             f"before that (event {source.index})"
         )
         steps = [(read, f"shows {shown} or a newer value, but not {id}"), (later, f"wrote {shown}"), earlier]
     if source is not put:
         steps.append((put, f"wrote {id}"))
-    return anomaly(kind, key, sentence, steps)
+    return anomaly(kind, key, message, steps)
 
 
 BEGAN, ANSWERED = 0, 1

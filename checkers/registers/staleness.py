@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from sunder.checkers.sessions import Frontier, Owed
-from sunder.checkers.supersession import Descent, Graph, supersession_graphs
+from sunder.checkers.registers.sessions import Frontier, Owed
+from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
 from sunder.checkers.verdict import Verdict, conclude
 from sunder.history.history import NEVER, History, Operation
 
@@ -42,7 +42,7 @@ class Staleness:
 
     def check(self, history: History) -> Verdict:
         """Never returns the verdict `invalid`, because stores do not promise a limit for staleness."""
-        graphs = supersession_graphs(history).values()
+        graphs = version_graphs(history).values()
         has_siblings = keeps_siblings(graphs)
         reads = [read for graph in graphs for read in _reads(graph, has_siblings)]
         evidence: dict[str, Any] = {"reads": len(reads)}

@@ -1,4 +1,4 @@
-"""Finds out for each key which write replaced which. The result is called the supersession graph.
+"""Finds out for each key which write replaced which. The result is called the version graph.
 
 A write replaces the values in its context, which lists what its client had read. The graph includes all writes that may
 have taken effect (ok and info). The servers' own clocks are ignored, because they may be wrong.
@@ -197,7 +197,7 @@ class ReusedId(Undecidable):
     """Two puts of a key wrote the same id, so reads cannot be matched to writes."""
 
 
-def supersession_graphs(history: History) -> dict[Any, Graph]:
+def version_graphs(history: History) -> dict[Any, Graph]:
     """Returns the graph of every key that a client used.
 
     Do not modify the graphs. Raises ReusedId if two puts of a key wrote the same id.

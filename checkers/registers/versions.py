@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers import KINDS, written
+from sunder.checkers.registers.model import KINDS, written
 from sunder.checkers.verdict import Anomaly, anomaly
 from sunder.history.history import History, Operation
 
@@ -44,9 +44,9 @@ def wrong_versions(history: History, *, exact: bool) -> Iterator[Anomaly]:
             yield found
 
 
-def _wrong(sentence: str, *shown: Versioned) -> Anomaly:
+def _wrong(message: str, *shown: Versioned) -> Anomaly:
     steps = [(each.op, f"has version {each.version}") for each in shown]
-    return anomaly("wrong-version", shown[0].op.key, sentence, steps)
+    return anomaly("wrong-version", shown[0].op.key, message, steps)
 
 
 def _older(known: list[Versioned]) -> Iterator[Anomaly]:
@@ -65,17 +65,15 @@ def _other_value(known: list[Versioned]) -> Iterator[Anomaly]:
     first: dict[int, Versioned] = {}
     for each in known:
         if (other := first.setdefault(each.version, each)).value != each.value:
-            sentence = (
-                f"One version with two values: {other} with {other.value}, but {each} with {each.value}"
-            )
-            yield _wrong(sentence, other, each)
+            message = f"One version with two values: {other} with {other.value}, but {each} with {each.value}"
+            yield _wrong(message, other, each)
     for each in known:
         # A database need not count a write that changes nothing.
         if each.op.f == "cas" and (expected := each.op.invoke.value[0]) != each.value:
             before = first.get(each.version - 1)
             if before is not None and before.value != expected:
-                sentence = f"Wrong version: {each} and found {expected}, but {before} with {before.value}"
-                yield _wrong(sentence, before, each)
+                message = f"Wrong version: {each} and found {expected}, but {before} with {before.value}"
+                yield _wrong(message, before, each)
 
 
 def _unwritten(known: list[Versioned], ops: list[Operation]) -> Iterator[Anomaly]:

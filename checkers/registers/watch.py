@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.registers import written
+from sunder.checkers.registers.model import written
 from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import NEVER, History, Malformed, Operation
 
@@ -86,9 +86,9 @@ class Watch:
         def add(change: WatchedChange, by: Operation) -> None:
             other, first = known.setdefault(change.place, (change, by))
             if other.value != change.value:
-                sentence = f"{_named(change)} is {change.value} for one client, and {other.value} for another"
+                message = f"{_named(change)} is {change.value} for one client, and {other.value} for another"
                 steps = [(first, f"shows {other.value}"), (by, f"shows {change.value}")]
-                found.append(anomaly("contradiction", change.key, sentence, steps))
+                found.append(anomaly("contradiction", change.key, message, steps))
 
         for write in history.select("put", "cas", "delete"):
             if write.type == "ok" and (position := write.meta.get("revision")) is not None:
@@ -99,9 +99,9 @@ class Watch:
             found += _disordered(answer, known)
             for change in answer.changes:
                 if not answer.covers(change.key):
-                    sentence = f"{_named(change)} was delivered to a client that did not ask for this key"
+                    message = f"{_named(change)} was delivered to a client that did not ask for this key"
                     steps = [(answer.op, f"asked for {_watched(*answer.scope)}")]
-                    found.append(anomaly("unrequested", change.key, sentence, steps))
+                    found.append(anomaly("unrequested", change.key, message, steps))
                 if change.value is not None:  # a key can also disappear without a delete, because it expired
                     write = writes.first.get((change.key, change.value))
                     found += unwritten(answer.op, change.key, change.value, write)
@@ -216,11 +216,11 @@ def _disordered(
             change.position <= answer.after and by.f == "watch" and by is not answer.op
         ):
             steps = [(by, "delivered it")] if change.place not in seen else []
-            sentence = f"{_named(change)} was delivered twice"
-            yield anomaly("repeated", change.key, sentence, [*steps, (answer.op, "delivered it again")])
+            message = f"{_named(change)} was delivered twice"
+            yield anomaly("repeated", change.key, message, [*steps, (answer.op, "delivered it again")])
         elif change.position < highest or change.position <= answer.after:
-            sentence = f"{_named(change)} was delivered after changes up to position {highest}"
-            yield anomaly("reordered", change.key, sentence, [(answer.op, "delivered it too late")])
+            message = f"{_named(change)} was delivered after changes up to position {highest}"
+            yield anomaly("reordered", change.key, message, [(answer.op, "delivered it too late")])
         seen.add(change.place)
         highest = max(highest, change.position)
 
@@ -242,14 +242,14 @@ def _swapped(
         log = None if shared else change.key
         other, earlier = latest.setdefault(log, (write, change))
         if end < other.index and earlier.position < change.position:
-            sentence = (
+            message = (
                 f"{change.value} was written to {change.key} before {earlier.value}"
                 f"{'' if earlier.key == change.key else f' to {earlier.key}'}, but has a higher position"
             )
             steps = [(write, "written first"), (other, "written second")]
             for each in (change, earlier):
                 steps.append((known[each.place][1], f"shows {each.value} at position {each.position}"))
-            yield anomaly("reordered", change.key, sentence, steps)
+            yield anomaly("reordered", change.key, message, steps)
         elif write.index > other.index:
             latest[log] = write, change
 
@@ -271,12 +271,12 @@ def _outdated(history: History) -> Iterator[Anomaly]:
             continue
         seen.add(position)
         newer, other = latest[before - 1]
-        sentence = (
+        message = (
             f"Old position: {op.f} of {op.key} (event {op.index}) was answered at position {position}, although a client already "
             f"knew position {newer} (event {other.index})"
         )
         steps = [(other, f"was answered at position {newer}"), (op, f"was answered at position {position}")]
-        yield anomaly("stale-position", op.key, sentence, steps)
+        yield anomaly("stale-position", op.key, message, steps)
 
 
 def _executed_twice(writes: Writes, known: dict[Place, tuple[WatchedChange, Operation]]) -> Iterator[Anomaly]:
@@ -286,9 +286,9 @@ def _executed_twice(writes: Writes, known: dict[Place, tuple[WatchedChange, Oper
         places[change.key, change.value].append(change.place)
     for (key, value), several in places.items():
         if 0 < (count := writes.times[key, value]) < len(several):
-            sentence = f"{value} was written to {key} {how_often(count)}, but has {len(several)} positions"
+            message = f"{value} was written to {key} {how_often(count)}, but has {len(several)} positions"
             steps = [(known[place][1], f"shows it at position {place[0]}") for place in several[:3]]
-            yield anomaly("repeated", key, sentence, [(writes.first[key, value], "wrote it"), *steps])
+            yield anomaly("repeated", key, message, [(writes.first[key, value], "wrote it"), *steps])
 
 
 def _known_before(
@@ -323,18 +323,16 @@ def _missing(
             continue
         steps = [(known[change.place][1], "shows the change"), (answer.op, "does not deliver it")]
         if change.position in positions:
-            sentence = (
-                f"{_named(change)} is missing, although other changes of its transaction were delivered"
-            )
-            yield anomaly("torn", change.key, sentence, steps)
+            message = f"{_named(change)} is missing, although other changes of its transaction were delivered"
+            yield anomaly("torn", change.key, message, steps)
         elif change.place in belated:
             continue  # the change arrived late, which is reported as `reordered`
         elif positions and change.position < min(positions):
-            sentence = f"a watch for changes after position {answer.after} began only at {min(positions)}, so {_named(change)} is missing"
-            yield anomaly("late", change.key, sentence, steps)
+            message = f"a watch for changes after position {answer.after} began only at {min(positions)}, so {_named(change)} is missing"
+            yield anomaly("late", change.key, message, steps)
         else:
-            sentence = f"{_named(change)} was not delivered to a client that should have received all changes up to {answer.until}"
-            yield anomaly("lost", change.key, sentence, steps)
+            message = f"{_named(change)} was not delivered to a client that should have received all changes up to {answer.until}"
+            yield anomaly("lost", change.key, message, steps)
 
 
 def _never_shown(
@@ -375,11 +373,11 @@ def _never_shown(
             continue
         passed = bisect_right(spans, -write.end - 1, key=lambda span: -span.end)
         if passed and earliest[passed - 1].begin < write.index:
-            sentence = (
+            message = (
                 f"{written(write)} was written to {write.key} and acknowledged, but no watch delivered it"
             )
             proof = [(op, "shows that a watch moved past this write") for op in earliest[passed - 1].proof]
-            found.append(anomaly("lost", write.key, sentence, [(write, "acknowledged"), *proof]))
+            found.append(anomaly("lost", write.key, message, [(write, "acknowledged"), *proof]))
         else:
             left.add(write.index)
     return found, left

@@ -104,7 +104,7 @@ def undecided(history: History, guarantee: RegisterGuarantee) -> Undecided:
 def _first_alike(calls: _Calls, history: History) -> Int64:
     """Returns, for each call, the first call with the same key and value."""
     if history.suits_kernels:
-        from sunder.checkers.kernels.ids import id_table  # noqa: PLC0415  loads numba, which small histories do not need
+        from sunder.checkers.kernels import id_table  # noqa: PLC0415  loads numba, which small histories do not need
 
         return id_table(calls.key.astype(np.int32), calls.value)[1]
     pairs = np.stack([calls.key, calls.value])

@@ -7,7 +7,7 @@ Follows Adya, "Weak Consistency" (1999), and Kingsbury and Alvaro, "Elle" (VLDB 
 - `dependencies.py` infers the dependency graph, and `cycles.py` finds cycles in it.
 - `arbitration.py` infers the order of writes, with the graph in `constraints.py`. `registers.py` applies this to registers.
 - `durability.py` finds lost commits.
-- `levels.py` says which anomalies each level forbids.
+- `bank.py` and `write_skew.py` judge workloads whose transactions are not recorded step by step.
 - `explanation.py` describes anomalies.
 - `kernels.py` selects the transactions of large histories that the other files judge.
 """

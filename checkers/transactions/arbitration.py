@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
+from sunder.checkers.isolation_levels import LEVELS, NEED_TIMES, forbidden
 from sunder.checkers.search import patience
 from sunder.checkers.transactions.constraints import (
     Constraints,
@@ -34,7 +35,6 @@ from sunder.checkers.transactions.constraints import (
     among,
     edges_between,
 )
-from sunder.checkers.transactions.levels import LEVELS, NEED_TIMES, forbidden
 from sunder.checkers.transactions.precedence import UNSET
 from sunder.checkers.transactions.serial import serial_order
 from sunder.history.history import NEVER

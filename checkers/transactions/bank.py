@@ -6,8 +6,8 @@ import msgspec
 
 from sunder.checkers.consistency import Judgement, bank, judge_order
 from sunder.checkers.guarantees import BankGuarantee, guarantee_of
-from sunder.checkers.transactions.levels import STRICTEST
-from sunder.checkers.transactions.levels import guaranteed as guaranteed_level
+from sunder.checkers.isolation_levels import STRICTEST
+from sunder.checkers.isolation_levels import guaranteed as guaranteed_level
 from sunder.checkers.verdict import Verdict, anomaly, conclude, garbled_answers, untested
 from sunder.history.history import History, Operation
 from sunder.history.shape import Balances
@@ -43,8 +43,8 @@ class Bank:
         for op in reads:
             balances: Balances = op.value
             if missing := [account for account, balance in balances.items() if balance is None]:
-                sentence = f"account {missing[0]} had no balance: its row is missing (event {op.index})"
-                found.append(anomaly("nil-balance", missing[0], sentence, [(op, f"found {balances}")]))
+                message = f"account {missing[0]} had no balance: its row is missing (event {op.index})"
+                found.append(anomaly("nil-balance", missing[0], message, [(op, f"found {balances}")]))
                 continue
             steps = [(op, f"found {balances}: {_sum(balances)} in total")]
             expected: float | None = total
@@ -53,13 +53,13 @@ class Bank:
                 steps.append((first[op.key], f"found {first[op.key].value}: {expected} in total"))
             rounding = _rounding(balances)
             if expected is not None and not abs(_sum(balances) - expected) <= rounding:  # also true for NaN
-                sentence = f"the total of all accounts was {expected}, but a read (event {op.index}) found {_sum(balances)}"
-                found.append(anomaly("wrong-total", None, sentence, steps))
+                message = f"the total of all accounts was {expected}, but a read (event {op.index}) found {_sum(balances)}"
+                found.append(anomaly("wrong-total", None, message, steps))
             elif not guarantee.negative and (
                 below := [a for a, b in balances.items() if b and b < -rounding]
             ):
-                sentence = f"account {below[0]} had a balance of {balances[below[0]]} (event {op.index})"
-                found.append(anomaly("negative-balance", below[0], sentence, [(op, f"found {balances}")]))
+                message = f"account {below[0]} had a balance of {balances[below[0]]} (event {op.index})"
+                found.append(anomaly("negative-balance", below[0], message, [(op, f"found {balances}")]))
         not_judged: list[str] = []
         if not found:
             for ops in history.by_key("transfer", "balances").values():

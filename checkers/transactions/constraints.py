@@ -250,7 +250,7 @@ class Constraints:
     def _grouped(self, key: Any, size: int) -> tuple[Any, Any]:
         """Returns the rows sorted by key, and the position at which the rows of each key begin."""
         if self._fast:
-            from sunder.checkers.kernels.ids import by_key  # noqa: PLC0415  loads numba
+            from sunder.checkers.kernels import by_key  # noqa: PLC0415  loads numba
 
             return by_key(np.ascontiguousarray(key), size)
         rows = np.argsort(key, kind="stable")

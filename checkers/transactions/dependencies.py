@@ -26,7 +26,7 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from sunder.checkers.transactions.levels import DEFAULT, Guarantee
+from sunder.checkers.isolation_levels import DEFAULT, Guarantee
 from sunder.checkers.transactions.transaction import Transaction, without_first_values
 from sunder.history.history import NEVER
 
@@ -54,13 +54,13 @@ FIRST, SECOND = "\0first\0", "\0second\0"
 class Finding(msgspec.Struct, frozen=True):
     """An anomaly other than a cycle, with the transactions that show it.
 
-    `sentence` may contain the placeholders FIRST and SECOND, for the names of the first two transactions.
+    `message` may contain the placeholders FIRST and SECOND, for the names of the first two transactions.
     """
 
     name: str
     key: Any
     transactions: tuple[int, ...]
-    sentence: str
+    message: str
 
 
 class _Versions(msgspec.Struct, frozen=True):
@@ -317,29 +317,27 @@ class Inference:
         plausible = content.is_plausible(elements)
         if not plausible and len(set(elements)) < len(elements):
             twice = next(e for i, e in enumerate(elements) if e in elements[:i])
-            sentence = f"{FIRST} read {key} as {list(elements)}, which contains {twice} twice"
-            self._find("duplicate-elements", key, (t,), sentence)
+            message = f"{FIRST} read {key} as {list(elements)}, which contains {twice} twice"
+            self._find("duplicate-elements", key, (t,), message)
         for i, element in enumerate(() if plausible else elements):
             if element in content.failed:
                 writer = content.failed[element]
-                sentence = (
-                    f"{FIRST} read {element} from {key}, which {SECOND} wrote, but {SECOND} was aborted"
-                )
-                self._find("G1a", key, (t, writer), sentence)
+                message = f"{FIRST} read {element} from {key}, which {SECOND} wrote, but {SECOND} was aborted"
+                self._find("G1a", key, (t, writer), message)
                 if any(content.writer.get(later) is not None for later in elements[i + 1 :]):
-                    sentence = f"{FIRST} read {elements[i + 1]} from {key} after {element}, but {SECOND}, which wrote {element}, aborted"
-                    self._find("dirty-update", key, (t, writer), sentence)
+                    message = f"{FIRST} read {elements[i + 1]} from {key} after {element}, but {SECOND}, which wrote {element}, aborted"
+                    self._find("dirty-update", key, (t, writer), message)
             elif element not in content.writer:
                 registers = self._preloaded and not content.is_list
                 others = self._other_first_values(content, element) if registers else ()
                 also = f", and {SECOND} read another value that nobody wrote" if others else ""
-                sentence = f"{FIRST} read {element} from {key}, which nobody wrote{also}"
-                self._find("unwritten", key, (t, *others), sentence)
+                message = f"{FIRST} read {element} from {key}, which nobody wrote{also}"
+                self._find("unwritten", key, (t, *others), message)
         if elements and (writer := content.writer.get(elements[-1])) not in (None, t):
             own = [s.value for s in self.transactions[writer].steps if s.f != "r" and s.key == key]
             if elements[-1] != own[-1]:
-                sentence = f"{FIRST} read {elements[-1]} from {key}, but {SECOND}, which wrote it, then wrote {own[-1]} as well"
-                self._find("G1b", key, (t, writer), sentence)
+                message = f"{FIRST} read {elements[-1]} from {key}, but {SECOND}, which wrote it, then wrote {own[-1]} as well"
+                self._find("G1b", key, (t, writer), message)
 
     def _other_first_values(self, content: _Key, value: Any) -> tuple[int, ...]:
         """`value` was read, but nobody wrote it. Returns a transaction that read a second value that nobody wrote, if
@@ -363,8 +361,8 @@ class Inference:
                 continue
             if (other := updated.setdefault(base, t)) != t:
                 found = f"{key} empty" if base == INITIAL else f"{base} in {key}"
-                sentence = f"{FIRST} and {SECOND} both found {found}, and both changed it, so the second one missed the change of the first"
-                self._find("lost-update", key, (other, t), sentence)
+                message = f"{FIRST} and {SECOND} both found {found}, and both changed it, so the second one missed the change of the first"
+                self._find("lost-update", key, (other, t), message)
 
     def _read_first(self, t: int, key: Any) -> Any:
         """Returns the version of the key that the transaction found at its first read, without its own appends.
@@ -397,8 +395,8 @@ class Inference:
         for t, read in reads:
             if longest[: len(read)] != read:
                 if agreed == len(longest):
-                    sentence = f"{FIRST} read {key} as {list(read)}, but {SECOND} read it as {list(longest)}"
-                    self._find("incompatible-order", key, (t, longest_by), sentence)
+                    message = f"{FIRST} read {key} as {list(read)}, but {SECOND} read it as {list(longest)}"
+                    self._find("incompatible-order", key, (t, longest_by), message)
                 agreed = min(
                     agreed, next(i for i, e in enumerate(read) if i >= len(longest) or e != longest[i])
                 )
@@ -411,8 +409,8 @@ class Inference:
                 if s.f != "r" and s.key == key and s.value in place
             ]
             if own != sorted(own, key=place.__getitem__):
-                sentence = f"{FIRST} appended {own} to {key} in this order, but {SECOND} read them in a different order"
-                self._find("internal", key, (t, longest_by), sentence)
+                message = f"{FIRST} appended {own} to {key} in this order, but {SECOND} read them in a different order"
+                self._find("internal", key, (t, longest_by), message)
         return order
 
     def _register_order(self, key: Any, content: _Key, writers: dict[Any, int]) -> list[tuple[Any, Any]]:
@@ -448,8 +446,8 @@ class Inference:
                 # The read may be right if another transaction wrote the same value, or if the register began with 0.
                 unclear = key in self.undecided or (self._preloaded and value == 0)
                 if not unclear and (early := later[key].intersection(elements)):
-                    sentence = f"{FIRST} read {min(early, key=str)} from {key}, which it wrote only later"
-                    self._find("future-read", key, (t,), sentence)
+                    message = f"{FIRST} read {min(early, key=str)} from {key}, which it wrote only later"
+                    self._find("future-read", key, (t,), message)
                 elif (key in known and _elements(known[key]) != elements) or elements[
                     len(elements) - len(own[key]) :
                 ] != own[key]:
@@ -458,8 +456,8 @@ class Inference:
                         if isinstance(known.get(key), tuple)
                         else known.get(key, list(own[key]))
                     )
-                    sentence = f"{FIRST} read {key} as {_shown(value)}, but its earlier steps require {_shown(wanted)}"
-                    self._find("internal", key, (t,), sentence)
+                    message = f"{FIRST} read {key} as {_shown(value)}, but its earlier steps require {_shown(wanted)}"
+                    self._find("internal", key, (t,), message)
                 known[key], own[key] = value, ()
                 continue
             later[key].discard(value)
@@ -470,8 +468,8 @@ class Inference:
             else:
                 own[key] += (value,)
 
-    def _find(self, name: str, key: Any, shown: Iterable[int], sentence: str) -> None:
-        self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), sentence))
+    def _find(self, name: str, key: Any, shown: Iterable[int], message: str) -> None:
+        self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), message))
 
 
 def _elements(read: Any) -> tuple[Any, ...]:

@@ -109,5 +109,5 @@ def lost(found: list[Transaction], graph: Graph, *, overwrites: bool = False) ->
                 else:
                     shown = "nothing" if value is None else value_or_nothing(value)
                     wrote, left = "wrote", f"the final read {SECOND} found {shown}"
-                sentence = f"{FIRST} {wrote} {step.value} to {step.key} and committed, but {left}"
-                yield Finding(LOST, step.key, (t, reader, *by), sentence)
+                message = f"{FIRST} {wrote} {step.value} to {step.key} and committed, but {left}"
+                yield Finding(LOST, step.key, (t, reader, *by), message)

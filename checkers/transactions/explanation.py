@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
+from sunder.checkers.isolation_levels import LEVELS, NEED_TIMES, forbidden
 from sunder.checkers.transactions.cycles import Cycle
 from sunder.checkers.transactions.dependencies import FIRST, INITIAL, SECOND, Dependency, Finding
-from sunder.checkers.transactions.levels import LEVELS, NEED_TIMES, forbidden
 from sunder.checkers.transactions.transaction import Transaction
 from sunder.checkers.verdict import Anomaly, Edge
 
@@ -47,7 +47,7 @@ def _split(kind: str) -> tuple[str, str]:
     return (base, order) if order in _ORDERS else (kind, "")
 
 
-def _titled(kind: str, sentence: str, *, only_reads: bool = False) -> str:
+def _titled(kind: str, message: str, *, only_reads: bool = False) -> str:
     """Puts the common name of the anomaly before the sentence. `only_reads` is true if one of the transactions writes nothing."""
     base, order = _split(kind)
     name = "stale read" if kind in ("G-single-partition", "G-single-realtime") else NAMES[base]
@@ -55,7 +55,7 @@ def _titled(kind: str, sentence: str, *, only_reads: bool = False) -> str:
         name = "read-only transaction anomaly"
     if order and name != "stale read":
         name += f" {_ORDERS[order]}"
-    return f"{name}: {sentence}" if name == kind.replace("-", " ") else f"{name} ({kind}): {sentence}"
+    return f"{name}: {message}" if name == kind.replace("-", " ") else f"{name} ({kind}): {message}"
 
 
 def _names(transactions: Iterable[int]) -> dict[int, str]:
@@ -66,9 +66,9 @@ def _names(transactions: Iterable[int]) -> dict[int, str]:
 def direct(finding: Finding, found: list[Transaction]) -> Anomaly:
     """Explains an anomaly other than a cycle."""
     name = _names(finding.transactions)
-    sentence = finding.sentence
+    message = finding.message
     for placeholder, t in zip((FIRST, SECOND), finding.transactions, strict=False):
-        sentence = sentence.replace(placeholder, name[t])
+        message = message.replace(placeholder, name[t])
 
     def did(t: int) -> str:
         return ", ".join(step.past for step in found[t].steps if finding.key in (None, step.key))
@@ -76,9 +76,9 @@ def direct(finding: Finding, found: list[Transaction]) -> Anomaly:
     return Anomaly(
         kind=finding.name,
         key=finding.key,
-        sentence=_titled(finding.name, sentence)
+        message=_titled(finding.name, message)
         if finding.key is not None
-        else f"contradictory reads ({finding.name}): {sentence}",
+        else f"contradictory reads ({finding.name}): {message}",
         witness=tuple(found[t].index for t in name),
         why=tuple(f"{name[t]} {did(t)}" for t in name),
     )
@@ -94,18 +94,18 @@ def circular(cycle: Cycle, found: list[Transaction]) -> Anomaly:
     name = _names([*inside, *readers])
     told = _relations(steps, found, name)
     everybody = _listed(sorted(name[t] for t in inside))
-    sentence = f"no order of {everybody} is possible: {'; '.join(told.values())}"
+    message = f"no order of {everybody} is possible: {'; '.join(told.values())}"
     if cycle.anomaly != cycle.name:
         unanswered = [name[t] for t in inside if found[t].status != "ok"]
-        sentence += f"; {' and '.join(unanswered)} had no answer, and may have been aborted"
+        message += f"; {' and '.join(unanswered)} had no answer, and may have been aborted"
     if cycle.opposite:
-        sentence += (
+        message += (
             "; no read shows which append came first, but the opposite order also leads to a contradiction"
         )
         if name.keys() >= {t for t, _ in cycle.opposite}:
             supposed = [(d.kind, d.new) == ("ww", None) for _, d in cycle.opposite].index(True)
             opposite = [*cycle.opposite[supposed:], *cycle.opposite[:supposed]]
-            sentence += f": {'; '.join(_relations(opposite, found, name).values())}"
+            message += f": {'; '.join(_relations(opposite, found, name).values())}"
     ordered = {
         t: f", so {name[t]} must come before {name[other]}"
         for (t, d), other in zip(steps, following, strict=True)
@@ -115,8 +115,8 @@ def circular(cycle: Cycle, found: list[Transaction]) -> Anomaly:
     return Anomaly(
         kind=cycle.anomaly,
         key=next((d.key for _, d in steps if d.key is not None), None),
-        sentence=_titled(
-            cycle.anomaly, sentence, only_reads=any(all(s.f == "r" for s in found[t].steps) for t in inside)
+        message=_titled(
+            cycle.anomaly, message, only_reads=any(all(s.f == "r" for s in found[t].steps) for t in inside)
         ),
         witness=tuple(found[t].index for t in name),
         why=tuple(f"{told[t]}{ordered.get(t, '')}" for t in name),

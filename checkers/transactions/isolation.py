@@ -6,7 +6,8 @@ from functools import partial
 
 import msgspec
 
-from sunder.checkers.transactions import cycles, dependencies, durability, explanation, levels, registers
+from sunder.checkers import isolation_levels as levels
+from sunder.checkers.transactions import cycles, dependencies, durability, explanation, registers
 from sunder.checkers.transactions.selection import Selection, select, select_all
 from sunder.checkers.verdict import Valid, Verdict, conclude
 from sunder.history.history import History

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from sunder.checkers.kernels.ids import by_key
+from sunder.checkers.kernels import by_key
 from sunder.checkers.transactions.constraints import Uses
 from sunder.checkers.transactions.precedence import components
 from sunder.history.columns import FAIL, FINAL, NEVER, NOTHING, OK, Int8, Int32, Int64, Uint8

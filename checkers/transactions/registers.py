@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, cast
 
+from sunder.checkers.isolation_levels import forbidden, ruled_out
 from sunder.checkers.transactions.dependencies import Finding
-from sunder.checkers.transactions.levels import forbidden, ruled_out
 from sunder.checkers.transactions.transaction import Transaction
 from sunder.history import compiled
 

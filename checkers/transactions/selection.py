@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from sunder.checkers.isolation_levels import Guarantee
 from sunder.checkers.transactions.dependencies import Inference
-from sunder.checkers.transactions.levels import Guarantee
 from sunder.checkers.transactions.transaction import Transaction, transactions
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History

@@ -8,7 +8,7 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from sunder.checkers.transactions.levels import Guarantee
+from sunder.checkers.isolation_levels import Guarantee
 from sunder.history.history import History, Malformed, Operation
 
 F = "txn"

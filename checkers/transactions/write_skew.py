@@ -21,12 +21,12 @@ class WriteSkew:
         for key, ops in pairs.items():
             inserted = [op for op in ops if op.type == "ok"]
             if len(inserted) > 1:
-                sentence = (
+                message = (
                     f"write skew: both rows of pair {key} were inserted, "
                     "although each transaction had checked that the other row did not exist"
                 )
                 steps = [(op, f"inserted {op.invoke.value}") for op in inserted[:2]]
-                found.append(anomaly("write-skew", key, sentence, steps))
+                found.append(anomaly("write-skew", key, message, steps))
         tested = sum(any(a.end > b.index for a, b in combinations(ops, 2)) for ops in pairs.values())
         evidence = {"pairs": len(pairs), "tested": tested}
         undecided = (

@@ -15,9 +15,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.faults import description, name_of
-from sunder.checkers.overwrites import WRITES, found
-from sunder.checkers.registers import written
+from sunder.checkers.health.faults import description, name_of
+from sunder.checkers.registers.model import written
+from sunder.checkers.registers.overwrites import WRITES, found
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import BUILT_IN, NEMESIS, PROBE
@@ -103,8 +103,8 @@ def explained(history: History, verdict: Verdict, judge: Judge, original: Verdic
     anomalies[0] = _with_cause(history, anomalies[0], node)
     # Some checkers begin their reason with a summary.
     summary = (
-        original.reason.partition(original.anomalies[0].sentence)[0]
-        if original.anomalies[0].sentence in original.reason
+        original.reason.partition(original.anomalies[0].message)[0]
+        if original.anomalies[0].message in original.reason
         else ""
     )
     evidence = verdict.evidence | {"kinds": dict(+kinds)} | ({"differing_node": node} if node else {})
@@ -184,7 +184,7 @@ def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly
         said.append(
             f"{relation} `{name_of(fault)} {' '.join(_hit(fault))}` at {fault.invoke.time / 1e9:.1f} s"
         )
-    anomaly = replace(anomaly, sentence="; ".join([anomaly.sentence, *said]))
+    anomaly = replace(anomaly, message="; ".join([anomaly.message, *said]))
     if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):
         return anomaly
     without = anomaly.without or ("",) * len(anomaly.witness)
@@ -241,10 +241,10 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
     """
     if anomaly.kind != "stale-read":
         return anomaly
-    if anomaly.sentence.startswith("Lost write"):  # the final reads prove it
+    if anomaly.message.startswith("Lost write"):  # the final reads prove it
         return replace(anomaly, kind="lost")
     *earlier, read = history.at(anomaly.proof)
-    if not anomaly.sentence.startswith("Stale read") or read.f not in ("get", "cas"):
+    if not anomaly.message.startswith("Stale read") or read.f not in ("get", "cas"):
         return anomaly
     ops = history.once(History.by_key).get(read.key, [])
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
@@ -254,10 +254,10 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
         later = [op for op in reads if fault is not None and op.index > max(fault.index, write.end)]
         forgotten = any(op.node == write.node and found(op) == found(read) for op in later)
         if forgotten and not any(found(op) == written(write) for op in later if op.index >= read.index):
-            rest = anomaly.sentence.removeprefix("Stale read")
+            rest = anomaly.message.removeprefix("Stale read")
             return replace(
                 anomaly,
                 kind="lost",
-                sentence=f"Lost write{rest}; no node ever returned the newer value again",
+                message=f"Lost write{rest}; no node ever returned the newer value again",
             )
     return anomaly

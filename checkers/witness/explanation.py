@@ -5,10 +5,10 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import Any, cast
 
 from sunder.checkers.observations import homes
-from sunder.checkers.registers import written
-from sunder.checkers.subhistory import Source
+from sunder.checkers.registers.model import written
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, value_text
+from sunder.checkers.witness.subhistory import Source
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE
 

@@ -1,6 +1,6 @@
 """Makes witnesses small: removes all operations that are not needed to prove the anomaly.
 
-To test an operation, all other operations of the witness are copied into a small history (checkers/subhistory.py),
+To test an operation, all other operations of the witness are copied into a small history (checkers/witness/subhistory.py),
 and the same checker judges this history. If the checker still reports the anomaly, the operation was unnecessary.
 """
 
@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.explanation import EDGE_MEANING
-from sunder.checkers.registers import written
-from sunder.checkers.subhistory import VALUES, Cut, Source, TooLargeToCut
+from sunder.checkers.registers.model import written
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
+from sunder.checkers.witness.explanation import EDGE_MEANING
+from sunder.checkers.witness.subhistory import VALUES, Cut, Source, TooLargeToCut
 from sunder.history.history import NEVER, History, Operation, TooLarge
 from sunder.history.op import NEMESIS, PROBE
 
@@ -101,7 +101,7 @@ class Examination:
                 if without and reports_anomaly(self._judge(cut, without), anomaly):
                     kept, again = without, True
         # Keep operations that the anomaly's description mentions, even if the proof does not need them.
-        named = {int(event) for event in _EVENT.findall(anomaly.sentence)}
+        named = {int(event) for event in _EVENT.findall(anomaly.message)}
         context = [i for i in anomaly.witness if i not in kept and (i in anomaly.context or i in named)]
         shown = [i for i in anomaly.witness if i in kept or i in context]
         why = dict(zip(anomaly.witness, anomaly.why, strict=True))

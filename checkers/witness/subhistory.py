@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from sunder.checkers.registers import written
-from sunder.checkers.supersession import Descent, Graph
+from sunder.checkers.registers.model import written
+from sunder.checkers.registers.version_graph import Descent, Graph
 from sunder.checkers.verdict import Anomaly, guaranteed
 from sunder.history.compiled import NoColumns
 from sunder.history.history import NEVER, History, Operation

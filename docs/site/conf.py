@@ -12,6 +12,7 @@ from pathlib import Path
 
 from sphinx.application import Sphinx
 
+from sunder.harness.cli.commands.docs import list_pages
 from sunder.history import history, op
 from sunder.nemeses import schedule
 from sunder.workloads import workload
@@ -20,7 +21,7 @@ TOP = Path(__file__).parents[2]
 
 project = html_title = "sunder"
 root_doc = "README"
-include_patterns = ["*.md", "docs/**"]
+include_patterns = ["*.md", "docs/**", "examples/**"]
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 myst_heading_anchors = 6
 html_theme = "furo"
@@ -58,7 +59,7 @@ def navigation() -> str:
 
 
 def docstrings(line: re.Match[str]) -> str:
-    """Returns the Sphinx directives that insert the docstrings of all names in one line of docs/api.md."""
+    """Returns the Sphinx directives that insert the docstrings of all names in one line of docs/reference/api.md."""
     names = re.findall(r"`(sunder\.[\w.]+)`", line[0])
     kinds = ("class" if name.rpartition(".")[2][0].isupper() else "function" for name in names)
     directives = (f".. auto{kind}:: {name}" for kind, name in zip(kinds, names, strict=True))
@@ -69,11 +70,16 @@ def adapt(_: Sphinx, page: str, source: list[str]) -> None:
     """Adds the navigation to the first page, and the docstrings to the API reference."""
     if page == root_doc:
         source[0] += navigation()
-    elif page == "docs/api":
+    elif page == "docs/reference/api":
         source[0] = re.sub(r"^\* `sunder\..*", docstrings, source[0], flags=re.MULTILINE)
     elif page.startswith("docs/decisions/") or page == "CHANGELOG":
         # In the navigation and the search, these pages would hide the pages for users.
         source[0] = f"---\norphan: true\nno-search: true\n---\n{source[0]}"
+
+
+def link_page(command: re.Match[str]) -> str:
+    """Returns a reference to the page that `sunder docs PAGE` shows."""
+    return f":doc:`/{list_pages()[command[1]].relative_to(TOP).with_suffix('')}`"
 
 
 def translate(
@@ -81,7 +87,7 @@ def translate(
 ) -> None:
     """Writes code blocks and references to pages as reStructuredText does."""
     text = re.sub(r":\n\n(?= {4})", "::\n\n", "\n".join(lines))
-    lines[:] = re.sub(r"`sunder docs ([\w-]+)`", r":doc:`\1`", text).split("\n")
+    lines[:] = re.sub(r"`sunder docs ([\w-]+)`", link_page, text).split("\n")
 
 
 def complete(app: Sphinx, problem: Exception | None) -> None:

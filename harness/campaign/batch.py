@@ -23,7 +23,7 @@ from sunder.harness.campaign import versions
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.pool import Worker
 from sunder.harness.campaign.worker import Answer, Job
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import scratch
 from sunder.harness.report.recording import correct_reports, create_folder
 from sunder.harness.reproduce.confidence import Rate
@@ -36,7 +36,7 @@ FOLDER_BYTES_MAX = 64 << 20
 RUN = "run"
 """The name of the run's folder in an archive for `replay`."""
 
-NOT_PACKED = frozenset({".git", "__pycache__", "docs", "tests"})
+NOT_PACKED = frozenset({".git", "__pycache__", "docs", "examples", "tests"})
 """Files and folders that no run needs."""
 
 IDLE_SECONDS = 60.0
@@ -170,7 +170,7 @@ def unpack_folder(answer: Answer, cell: Cell, runs: str) -> Answer:
         with zipfile.ZipFile(io.BytesIO(answer.archive)) as archive:
             archive.extractall(folder)
         correct_reports(folder, answer.folder)
-    except (OSError, UsageProblem) as problem:
+    except (OSError, UsageError) as problem:
         why = f"The run folder could not be written: {problem}"
         return msgspec.structs.replace(answer, folder=None, archive=b"", error=answer.error or why)
     return msgspec.structs.replace(answer, folder=str(folder), archive=b"")

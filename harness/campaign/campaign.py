@@ -32,7 +32,7 @@ from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunCells
 from sunder.harness.campaign.worker import Answer, may_shrink
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.report.recording import point_latest
 from sunder.harness.run.environment import revision
 
@@ -54,7 +54,7 @@ class Campaign:
     def __init__(self, plan: Plan, *, resume: bool, run_cells: RunCells | None = None) -> None:
         """Begins a new night, or continues the last one if `resume` is True.
 
-        `run_cells` is the function that runs the cells. By default, they run on this machine. Raises UsageProblem if
+        `run_cells` is the function that runs the cells. By default, they run on this machine. Raises UsageError if
         the campaign's folder cannot be used.
         """
         self.plan = plan
@@ -75,7 +75,7 @@ class Campaign:
             plan.folder.mkdir(parents=True, exist_ok=True)
             self.lock = lock(plan.folder)
         except OSError as problem:
-            raise UsageProblem(
+            raise UsageError(
                 f"cannot write {plan.folder}: {problem.strerror}: choose another folder with --runs"
             ) from None
         try:
@@ -107,9 +107,7 @@ class Campaign:
             # The stored path may come from a stranger, so use only its last parts.
             folder = plan.folder / run_name(row.folder or "")
             if row.cell in cells and row.folder and small_runs.is_unshrunk(folder):
-                found = Answer(
-                    verdict=row.verdict, sentence=row.sentence, folder=str(folder), again=row.again
-                )
+                found = Answer(verdict=row.verdict, message=row.message, folder=str(folder), again=row.again)
                 self.unshrunk.append((cells[row.cell], found))
         for key in self.outcomes.done(self.night):
             cells.pop(key, None)
@@ -143,7 +141,7 @@ class Campaign:
                     is_late=lambda: time.monotonic() >= (self.cells_end + self.end) / 2,
                     watch=watch,
                     again=self.plan.file.again,
-                    futures=self.plan.file.futures,
+                    branches=self.plan.file.branches,
                     unshrunk=self.unshrunk,
                 )
             ) as running:
@@ -192,7 +190,7 @@ class Campaign:
         permanent = self.run_cells is pool.run_cells and causes.is_permanent(answer)
         stops = self.streaks.stops((s.system, s.world), causes.cause(answer)) or permanent
         if stops:
-            self.untested[s.system] = causes.reason(answer.sentence)
+            self.untested[s.system] = causes.reason(answer.message)
             dropped = self.queue.drop(s.system, s.world)
             self.left -= dropped
             self.tally.total -= dropped
@@ -233,7 +231,7 @@ class Campaign:
 def lock(folder: Path) -> IO[bytes]:
     """Locks the campaign's folder.
 
-    The lock is released when the returned file is closed or the process dies. Raises UsageProblem if another process
+    The lock is released when the returned file is closed or the process dies. Raises UsageError if another process
     has locked the folder.
     """
     # If another user has replaced the file with a pipe, O_NONBLOCK keeps `open` from waiting forever.
@@ -243,7 +241,7 @@ def lock(folder: Path) -> IO[bytes]:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         file.close()
-        raise UsageProblem(
+        raise UsageError(
             f"another campaign is running in {folder}: wait until it has ended, or choose another folder with --runs"
         ) from None
     return file

@@ -24,7 +24,7 @@ from sunder.harness.config.settings import (
     IN_KUBERNETES,
     SEED_MAX,
     Settings,
-    UsageProblem,
+    UsageError,
     World,
     unknown,
 )
@@ -134,7 +134,7 @@ class File(_Part, kw_only=True):
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
     """The share of passing cells that run twice, to check that both runs are equal. Failing cells always run twice."""
-    futures: Annotated[int, Meta(ge=0, le=1000)] = 0
+    branches: Annotated[int, Meta(ge=0, le=1000)] = 0
     """How many other seeds to try from a rare moment of each valid run (see `reseeding.RareMoments`)."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 1
     """How many times to retry a cell that ended in a harness error."""
@@ -144,7 +144,7 @@ class File(_Part, kw_only=True):
 
 
 def read(path: Path, **own: Any) -> Plan:
-    """Reads a campaign file. Raises UsageProblem if the file is not valid.
+    """Reads a campaign file. Raises UsageError if the file is not valid.
 
     `own` contains the settings that only the user may choose, such as `runs`, `hosts` and `webhook`.
     """
@@ -153,9 +153,9 @@ def read(path: Path, **own: Any) -> Plan:
 
 
 def checked_name(name: object, source: str) -> str:
-    """Returns the name of a campaign. Raises UsageProblem if it cannot be the name of its folder."""
+    """Returns the name of a campaign. Raises UsageError if it cannot be the name of its folder."""
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}", str(name)) or name == "latest":
-        raise UsageProblem(
+        raise UsageError(
             f"{source}: the name {name!r} cannot be used for a folder: use letters, digits, dots and dashes"
         )
     return str(name)
@@ -164,7 +164,7 @@ def checked_name(name: object, source: str) -> str:
 def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> Plan:
     """Makes a plan from the content of a campaign file.
 
-    `source` is the file's name in error messages. Raises UsageProblem if the content is not valid.
+    `source` is the file's name in error messages. Raises UsageError if the content is not valid.
     """
     own = {field: value for field, value in own.items() if value is not None}
     if "options" in own:
@@ -174,13 +174,13 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
     if file.notify not in webhook.WHEN:
         raise unknown(f"notify in {source}", file.notify, webhook.WHEN)
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
-        raise UsageProblem(
+        raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
         )
     for_cells = {field: value for field, value in own.items() if field not in ("runs", "webhook")}
     parts = tuple(_parts(file, content, source, for_cells))
     if not any(part.configurations for part in parts):
-        raise UsageProblem(next(reason for part in parts for reason in part.missing.values()))
+        raise UsageError(next(reason for part in parts for reason in part.missing.values()))
     tested = {(c.system, c.world) for part in parts for c in part.configurations}
     known = {name for each in tested for name in _known_options(*each)} if "options" in own else set[str]()
     strange = next((name for name in own.get("options", ()) if name not in known), None)
@@ -200,16 +200,16 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
 def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str, Any]) -> Iterator[Part]:
     """Yields the parts of the campaign. If the file lists no parts, its whole content is one part."""
     if not content or ("parts" in content and file.parts is None):
-        raise UsageProblem(f"{source} has nothing to run: list parts, such as `- combinations: standard`")
+        raise UsageError(f"{source} has nothing to run: list parts, such as `- combinations: standard`")
     if file.parts and (misplaced := [axis for axis in _AXES if axis in content]):
-        raise UsageProblem(
+        raise UsageError(
             f"{source} lists `parts`, so {misplaced[0]} must be inside one of them: move it there"
         )
     parts = [decode(part, _Part, f"a part of {source}") for part in file.parts or ()] or [file]
     axes = [_axes(part, source) for part in parts]
     counts = [math.prod(len(values) for values in axis) for axis in axes]
     if sum(counts) > CONFIGURATIONS_MAX:
-        raise UsageProblem(
+        raise UsageError(
             f"{source} has {sum(counts)} configurations: at most {CONFIGURATIONS_MAX} can be run"
         )
     from sunder.harness.reproduce import regression
@@ -219,11 +219,9 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
         written = next(seeds for seeds in (part.seeds, file.seeds, 10) if seeds is not None)
         seeds = tuple(dict.fromkeys(seeds_of(written, source)))
         if max(seeds) > SEED_MAX:
-            raise UsageProblem(f"{source}: seed {max(seeds)} is out of range: choose 0 to {SEED_MAX}")
+            raise UsageError(f"{source}: seed {max(seeds)} is out of range: choose 0 to {SEED_MAX}")
         if (cells := cells + count * len(seeds)) > CELLS_MAX:
-            raise UsageProblem(
-                f"{source} has more than {CELLS_MAX} cells, which is the limit: use fewer seeds"
-            )
+            raise UsageError(f"{source} has more than {CELLS_MAX} cells, which is the limit: use fewer seeds")
         missing: dict[str, str] = {}
         defaults = _merged([file.defaults, part.defaults], source)
         configurations = [*dict.fromkeys(_configurations(axis, defaults, source, own, missing))]
@@ -260,7 +258,7 @@ def _configurations(
         chosen = _merged([defaults, *choice], source)
         for key in ("seed", "runs", "leave_running"):
             if key in chosen:
-                raise UsageProblem(f"{source}: {key} cannot be set for a configuration: remove it there")
+                raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:
             cell = configuration.completed(configuration.read(chosen, source))
             system, world = cell.get("system", BUILT_IN), cell.get("world", "sim")
@@ -324,7 +322,7 @@ def seeds_of(value: object, source: str) -> list[int]:
     """Reads the seeds in a campaign file.
 
     They can be a count, a range such as `100..199`, or a list. `200 new` means 200 seeds that are new every night.
-    Raises UsageProblem for anything else.
+    Raises UsageError for anything else.
 
     >>> seeds_of(3, ""), seeds_of("5..7", ""), seeds_of([9, "1..2"], ""), seeds_of("2 new", "")
     ([1, 2, 3], [5, 6, 7], [9, 1, 2], [-1, -2])
@@ -343,18 +341,18 @@ def seeds_of(value: object, source: str) -> list[int]:
     elif isinstance(value, str) and (found := re.fullmatch(r"(\d{1,19}) +new", value.strip())):
         seeds = range(-1, -int(found[1]) - 1, -1)
     if not seeds:
-        raise UsageProblem(
+        raise UsageError(
             f"{source}: seeds cannot be {value!r}: write a count, a range such as 100..199, a list, "
             "or `200 new` for 200 new seeds every night"
         )
     if abs(seeds.stop - seeds.start) > CELLS_MAX:
-        raise UsageProblem(f"{source} has {value} seeds, but a campaign can run at most {CELLS_MAX} cells")
+        raise UsageError(f"{source} has {value} seeds, but a campaign can run at most {CELLS_MAX} cells")
     return list(seeds)
 
 
 def budget_of(text: str | float) -> float:
-    """Reads a duration such as `6h`, and returns it in seconds. Raises UsageProblem if it is not valid or has no unit."""
+    """Reads a duration such as `6h`, and returns it in seconds. Raises UsageError if it is not valid or has no unit."""
     if re.fullmatch(r"\s*\d+(\.\d*)?\s*", str(text)):
         number = str(text).strip()
-        raise UsageProblem(f"budget {number} has no unit: write {number}s, {number}m or {number}h")
+        raise UsageError(f"budget {number} has no unit: write {number}s, {number}m or {number}h")
     return positive_seconds("budget", text)

@@ -23,7 +23,7 @@ from sunder.harness.campaign.queue import Queue, lane_of
 from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunCells, Scheduler, Slot
 from sunder.harness.campaign.versions import Repeats
 from sunder.harness.campaign.worker import Answer, Job
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.run import environment
 from sunder.harness.run.environment import Build
@@ -33,7 +33,7 @@ BATCH_SECONDS = 1.0
 
 BATCHES_A_SECOND_MAX = 100
 """The maximum number of batches per second for the whole cluster. A scheduler can handle three times as many
-(docs/performance.md)."""
+(docs/reference/performance.md)."""
 
 CELLS_MAX = 500
 WEIGHT = 0.1
@@ -63,25 +63,25 @@ class Machines(NamedTuple):
 def connected(address: str | None, tell: Callable[[str], None]) -> Generator[Machines]:
     """Yields the machines of the Dask cluster at `address`. If there is no address, yields this machine.
 
-    `tell` receives messages for the user. Raises UsageProblem if the cluster cannot be used.
+    `tell` receives messages for the user. Raises UsageError if the cluster cannot be used.
     """
     if address is None:
         yield Machines(pool.run_cells, versions.repeats, pool.default_workers)
         return
     if not re.fullmatch(r"\w+://\S+:\d+", address):
-        raise UsageProblem(
+        raise UsageError(
             f"--cluster {address!r} is not the address of a Dask scheduler: write one such as tcp://host:8786"
         )
     try:
         from distributed import Client
     except ImportError:
-        raise UsageProblem("--cluster needs Dask: pip install -e '.[cluster]'") from None
+        raise UsageError("--cluster needs Dask: pip install -e '.[cluster]'") from None
     for name in ("distributed", "distributed.client", "distributed.core"):
         logging.getLogger(name).setLevel(logging.CRITICAL)  # do not log errors that are also raised
     try:
         client = Client(address, timeout=CONNECT_SECONDS, set_as_default=False)
     except OSError as problem:
-        raise UsageProblem(
+        raise UsageError(
             f"no Dask scheduler answers at {address} ({_first_line(problem)}): start one with `dask scheduler`"
         ) from None
 
@@ -271,5 +271,5 @@ class Cluster(Scheduler):
             if attempt < max(self.attempts_max, LOSSES_MAX):
                 self.queue.retry(cell, attempt + 1)
             else:
-                sentence = f"The cell ran {attempt} times, and the last time its Dask worker was lost."
-                yield CellResult(cell, Answer(verdict=Valid.HARNESS_ERROR, sentence=sentence), attempt)
+                message = f"The cell ran {attempt} times, and the last time its Dask worker was lost."
+                yield CellResult(cell, Answer(verdict=Valid.HARNESS_ERROR, message=message), attempt)

@@ -102,8 +102,8 @@ def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
     # names this checker.
     checkers = ("logs", "crashes") if results.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
     checker = tuple(f"invalid: {name}: " for name in checkers)
-    example = next((each for each in members if each.sentence.startswith(checker)), members[0])
-    return Bug(id=fingerprint, sentence=causes.reason(example.sentence), failure=fingerprint)
+    example = next((each for each in members if each.message.startswith(checker)), members[0])
+    return Bug(id=fingerprint, message=causes.reason(example.message), failure=fingerprint)
 
 
 def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None = None) -> Bug:
@@ -113,13 +113,13 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
     found = saved.results
     assert found is not None
     sentences = {
-        results.fingerprint(saved.settings.system, *results.signature(v.checker, a)): a.sentence
+        results.fingerprint(saved.settings.system, *results.signature(v.checker, a)): a.message
         for v in reversed(found.ordered)
         for a in reversed(v.anomalies)
     }
     return Bug(
         id=name,
-        sentence=sentences.get(worst.worst, causes.reason(found.sentence)),
+        message=sentences.get(worst.worst, causes.reason(found.message)),
         failure=worst.worst,
         commit=commit,
         run=str(worst.run.relative_to(folder)),
@@ -131,7 +131,7 @@ def _worst(bug: Bug, other: Bug) -> Bug:
     """Merges two descriptions of the same bug. Returns `bug`, but with the failure of `other` if that one is worse."""
     if results.severity(other.failure) >= results.severity(bug.failure):
         return bug
-    bug = msgspec.structs.replace(bug, sentence=other.sentence, failure=other.failure)
+    bug = msgspec.structs.replace(bug, message=other.message, failure=other.failure)
     return msgspec.structs.replace(bug, run=other.run, events=other.events) if other.run else bug
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.report import results
 
@@ -48,21 +48,21 @@ def file_for(campaign: Path) -> Path:
 
 
 def read(file: Path) -> dict[str, Note]:
-    """Reads the notes. Returns them by the id of the bug. Raises UsageProblem if the file is not valid."""
+    """Reads the notes. Returns them by the id of the bug. Raises UsageError if the file is not valid."""
     if not file.exists():
         return {}
     try:
         return msgspec.convert(read_yaml(file), dict[str, Note])
     except msgspec.ValidationError as problem:
-        raise UsageProblem(
+        raise UsageError(
             f"{file} is not valid ({problem}): correct it, or write it with `sunder bugs`"
         ) from None
 
 
 def write(file: Path, notes: dict[str, Note]) -> None:
-    """Writes all notes that are not empty. Raises UsageProblem if the file cannot be written."""
+    """Writes all notes that are not empty. Raises UsageError if the file cannot be written."""
     content = msgspec.json.encode({name: note for name, note in sorted(notes.items()) if note != Note()})
     try:
         results.write_file(file, msgspec.json.format(content, indent=2) + b"\n")
     except OSError as problem:
-        raise UsageProblem(f"cannot write {file}: {problem.strerror}: check its permissions") from None
+        raise UsageError(f"cannot write {file}: {problem.strerror}: check its permissions") from None

@@ -73,13 +73,13 @@ class Worker:
         try:
             child = self._child = self._child or self._start(s.mutant)
         except apply.DoesNotApply as problem:
-            return Answer(verdict=Valid.HARNESS_ERROR, sentence=str(problem))
+            return Answer(verdict=Valid.HARNESS_ERROR, message=str(problem))
         self._outside = s.world != "sim"
         if self._stopped:
             child.process.kill()
         run_seconds = s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
         # Allow time for a complete run even when shrinking, because shrinking ends with such a run.
-        seconds_max = run_seconds + (job.futures * run_seconds if job.failure is None else limit_seconds(s))
+        seconds_max = run_seconds + (job.branches * run_seconds if job.failure is None else limit_seconds(s))
         seconds_max += BUILD_SECONDS if s.world == "vm" else 0
         end = time.monotonic() + seconds_max
         timer = Timer(seconds_max, self._end, (child,))
@@ -90,10 +90,10 @@ class Worker:
             return msgspec.json.decode(line, type=Answer)
         except msgspec.MsgspecError:
             late = time.monotonic() >= end
-            sentence = "The worker did not answer in time and was stopped." if late else _exit_reason(child)
+            message = "The worker did not answer in time and was stopped." if late else _exit_reason(child)
             errors = child.last_errors()
             self.close()
-            return Answer(verdict=Valid.HARNESS_ERROR, sentence=sentence, error=errors)
+            return Answer(verdict=Valid.HARNESS_ERROR, message=message, error=errors)
 
     def shrink(self, settings: Settings, answer: Answer) -> list[Answer]:
         """Shrinks the failure of a cell, if that is possible. If the process dies, the result of the cell stays the
@@ -102,7 +102,7 @@ class Worker:
         if may_shrink(settings, answer):
             shrunk = self.run(Job(settings=settings, failure=answer.folder))
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
-                why = (shrunk.error.splitlines() or [shrunk.sentence])[-1]
+                why = (shrunk.error.splitlines() or [shrunk.message])[-1]
                 screen.note(f"the failure in {answer.folder} could not be shrunk: {why}")
         return []
 

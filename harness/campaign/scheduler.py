@@ -75,7 +75,7 @@ class Scheduler(ABC):
     again: float | None = None
     """The share of passing cells that run twice. All failing cells run twice too. If this is None, no cell runs twice.
     """
-    futures: int = 0
+    branches: int = 0
     """How many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`)."""
 
@@ -144,7 +144,7 @@ class Scheduler(ABC):
 
     def job(self, cell: Cell) -> Job:
         twice = None if self.again is None else cell.is_sampled(self.again)
-        return Job(settings=cell.settings, runs=self.runs, twice=twice, futures=self.futures)
+        return Job(settings=cell.settings, runs=self.runs, twice=twice, branches=self.branches)
 
     def startable(self) -> set[str]:
         """Returns the worlds in which another cell may start now."""

@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results, wording
 from sunder.harness.report.recording import Recording
@@ -64,7 +64,7 @@ def showing(cell: Path) -> dict[str, Path]:
     for test in sorted(cell.glob(f"*/{TEST}")):
         try:
             saved = results.read_run(test.parent).results
-        except UsageProblem:
+        except UsageError:
             continue  # a damaged file must not prevent the summary of the night
         for fingerprint in saved.fingerprints if saved else ():
             own = folder_of(cell, fingerprint)

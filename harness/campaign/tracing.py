@@ -32,7 +32,7 @@ from sunder.harness.campaign.dask import ClusterLost
 from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.machine import scratch
 from sunder.harness.report import results
@@ -178,7 +178,7 @@ class Tracer:
                     Queue([*cells]),
                     self.search.workers,
                     attempts_max=1,
-                    futures=self.search.futures,
+                    branches=self.search.branches,
                     variables=versions.variables,
                     go_on=self.search.go_on,
                     is_late=lambda: not self.search.go_on(),
@@ -373,7 +373,7 @@ def _simulated(failed: Iterable[Finding]) -> Iterator[tuple[Cell, Finding]]:
     """
     findings = {f.cell: f for f in sorted(failed, key=lambda f: (f.seed, f.configuration))}
     for finding in findings.values():
-        with suppress(UsageProblem):  # the run folder is damaged or was deleted
+        with suppress(UsageError):  # the run folder is damaged or was deleted
             settings = results.read_run(Path(finding.run or "")).settings
             if settings.world == "sim":
                 yield Cell(msgspec.structs.replace(settings, seed=finding.seed)), finding

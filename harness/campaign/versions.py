@@ -108,7 +108,7 @@ class Search(NamedTuple):
     """The number of searches that run at once."""
     run_cells: RunCells | None = None
     """Runs failed cells again. If this is None, the search does not look for bugs that are hidden by other bugs."""
-    futures: int = 0
+    branches: int = 0
     """The campaign's setting of this name. Cells that are compared with the commit `since` run with it too."""
     replay: Repeats | None = None
     """A function that repeats simulated runs, for example on other machines. By default, this machine repeats them."""

@@ -15,7 +15,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine.child import serve_parent
 from sunder.harness.machine.processes import exit_with_parent
 from sunder.harness.planted_bugs import apply
@@ -41,7 +41,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     `runs` is the directory for its run folder, if any. `twice` says when to run the cell a second time and compare the
     results. True means always, False means only if it fails, and None means never. Only the simulator can repeat runs.
 
-    `futures` says how many times to continue a valid run from its first rare moment, each time with another seed (see
+    `branches` says how many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`).
 
     If `failure` is the run folder of an earlier cell, the worker shrinks this failure instead of running a cell.
@@ -50,7 +50,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     settings: Settings
     runs: str | None = None
     twice: bool | None = None
-    futures: int = 0
+    branches: int = 0
     failure: str | None = None
 
 
@@ -62,7 +62,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     verdict: Valid
-    sentence: str
+    message: str
     fingerprints: tuple[str, ...] = ()
     seconds: float = 0.0
     events: int = 0
@@ -99,7 +99,7 @@ def work(
         if job.runs is not None and settings.world != "sim":
             recording = Recording.begin(settings, campaign=job.runs)
         outcome: Outcome = execute(settings, folder=recording and recording.folder)
-        if rare is not None and (found := rare.failing_future(settings, outcome, job.futures, execute)):
+        if rare is not None and (found := rare.failing_branch(settings, outcome, job.branches, execute)):
             settings, outcome = found
             if recording is not None:
                 recording.settings = settings
@@ -110,7 +110,7 @@ def work(
             recording.discard()
         return Answer(
             verdict=Valid.HARNESS_ERROR,
-            sentence=f"The harness failed: {type(problem).__name__}: {problem}",
+            message=f"The harness failed: {type(problem).__name__}: {problem}",
             seconds=time.monotonic() - began,
             error=traceback.format_exc(),
         )
@@ -126,7 +126,7 @@ def work(
         if recording is not None:
             recording.save_all(outcome)
             error = "\n".join(filter(None, (error, *recording.problems)))
-    except (OSError, UsageProblem) as problem:
+    except (OSError, UsageError) as problem:
         # Writing the run folder failed. Keep the verdict, because it is known without the folder.
         error = error or f"The run folder is incomplete: {problem}"
     except Exception:
@@ -136,9 +136,9 @@ def work(
     agreed = None if outcome.verdict is Valid.HARNESS_ERROR else agreement.measured(outcome.verdicts)
     return Answer(
         verdict=outcome.verdict,
-        sentence=f"{outcome.sentence} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"
+        message=f"{outcome.message} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"
         if settings.reseed
-        else outcome.sentence,
+        else outcome.message,
         fingerprints=results.fingerprints(outcome.history.header, outcome.verdicts),
         seconds=time.monotonic() - began,
         events=len(outcome.history),
@@ -189,10 +189,8 @@ def answering(execute_name: str) -> Callable[[Job], Answer]:
             try:
                 shrinker.shrink(Path(job.failure), job.settings)
             except Exception as problem:
-                return Answer(
-                    verdict=Valid.HARNESS_ERROR, sentence=str(problem), error=traceback.format_exc()
-                )
-            return Answer(verdict=Valid.UNKNOWN, sentence="")
+                return Answer(verdict=Valid.HARNESS_ERROR, message=str(problem), error=traceback.format_exc())
+            return Answer(verdict=Valid.UNKNOWN, message="")
         return work(job, execute, second, rare)
 
     return answer

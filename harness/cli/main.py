@@ -11,7 +11,7 @@ from typing import NoReturn
 
 import click
 
-from sunder.harness.config.problems import MachineProblem, UsageProblem, unknown
+from sunder.harness.config.problems import MachineProblem, UsageError, unknown
 from sunder.harness.machine import exits, processes, screen
 from sunder.harness.run.installed_plugins import load_plugins
 from sunder.history import compiled
@@ -63,7 +63,7 @@ class Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
-            formatter.write_dl([(name, sentence) for name, (_, sentence) in COMMANDS.items()])
+            formatter.write_dl([(name, message) for name, (_, message) in COMMANDS.items()])
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -99,10 +99,10 @@ def commands() -> dict[str, click.Command]:
 def call(arguments: Sequence[str]) -> int:
     """Runs one command and returns its exit code. Prints every expected error as one sentence."""
     try:
-        compiled.report = lambda sentence: click.echo(f"sunder: {sentence}", err=True)
+        compiled.report = lambda message: click.echo(f"sunder: {message}", err=True)
         code = cli.main(args=list(arguments), prog_name="sunder", standalone_mode=False, obj=list(arguments))
         return code if isinstance(code, int) else exits.VALID
-    except UsageProblem as problem:
+    except UsageError as problem:
         return _complain(str(problem), exits.USAGE)
     except click.exceptions.NoArgsIsHelpError as problem:
         click.echo(problem.format_message())
@@ -110,11 +110,11 @@ def call(arguments: Sequence[str]) -> int:
     except click.NoSuchOption as problem:
         return _complain(_no_such_option(problem), exits.USAGE)
     except click.UsageError as problem:
-        sentence = problem.format_message().rstrip(".")
+        message = problem.format_message().rstrip(".")
         # Find the command's name here, because Click does not report it if an option lacks its value.
         command = next((word for word in arguments[:1] if word in COMMANDS), None)
         where = problem.ctx.command_path if problem.ctx else " ".join(filter(None, ("sunder", command)))
-        return _complain(f"{sentence[:1].lower()}{sentence[1:]}: see `{where} --help`", exits.USAGE)
+        return _complain(f"{message[:1].lower()}{message[1:]}: see `{where} --help`", exits.USAGE)
     except MachineProblem as problem:
         return _complain(str(problem), exits.HARNESS_ERROR)
     except (KeyboardInterrupt, click.Abort):
@@ -145,8 +145,8 @@ def _no_such_option(problem: click.NoSuchOption) -> str:
     return f"unknown option {problem.option_name!r}: {remedy}"
 
 
-def _complain(sentence: str, code: int) -> int:
-    screen.note(f"sunder: {short(' '.join(sentence.split()), 2_000)}")
+def _complain(message: str, code: int) -> int:
+    screen.note(f"sunder: {short(' '.join(message.split()), 2_000)}")
     return code
 
 

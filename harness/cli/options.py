@@ -11,8 +11,8 @@ from typing import Any
 
 import click
 
-from sunder.harness.config.problems import UsageProblem, positive_seconds
-from sunder.harness.judging import allowance
+from sunder.harness.config.problems import UsageError, positive_seconds
+from sunder.harness.judging import resource_limits
 
 FILE = click.Path(path_type=Path)
 
@@ -20,7 +20,7 @@ FILE = click.Path(path_type=Path)
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]
 
 
-def option(names: str, sentence: str, metavar: str = "", **more: Any) -> _Decorator:
+def option(names: str, message: str, metavar: str = "", **more: Any) -> _Decorator:
     """Returns an option of a command.
 
     `names` lists the option's names. If the parameter has a different name, add that name at the end. An option without
@@ -29,26 +29,26 @@ def option(names: str, sentence: str, metavar: str = "", **more: Any) -> _Decora
     """
     if metavar:
         more.setdefault("type", FILE if metavar in ("FILE", "DIRECTORY") else None)
-        sentence += f"  [default: {more['default']}]" if more.get("default") is not None else ""
+        message += f"  [default: {more['default']}]" if more.get("default") is not None else ""
     elif "/" not in names:
         more["is_flag"] = True
-    return click.option(*names.split(), help=sentence, metavar=metavar or None, **more)
+    return click.option(*names.split(), help=message, metavar=metavar or None, **more)
 
 
-def count_option(name: str, sentence: str, *, default: int | None = None, least: int = 1) -> _Decorator:
+def count_option(name: str, message: str, *, default: int | None = None, least: int = 1) -> _Decorator:
     """Returns an option for a number, such as `--times COUNT`."""
-    return option(name, sentence, "COUNT", type=click.IntRange(least), default=default)
+    return option(name, message, "COUNT", type=click.IntRange(least), default=default)
 
 
 @contextmanager
 def writing(file: Path) -> Generator[None]:
-    """Raises UsageProblem if the code in the `with` block cannot write this file."""
+    """Raises UsageError if the code in the `with` block cannot write this file."""
     try:
         yield
     except FileExistsError:
-        raise UsageProblem(f"{file} exists: choose another file, or remove it") from None
+        raise UsageError(f"{file} exists: choose another file, or remove it") from None
     except OSError as problem:
-        raise UsageProblem(f"cannot write {file}: {problem.strerror}: choose another file") from None
+        raise UsageError(f"cannot write {file}: {problem.strerror}: choose another file") from None
 
 
 def _load_plugins(context: click.Context, parameter: click.Parameter, names: tuple[str, ...]) -> None:
@@ -118,24 +118,24 @@ _UNITS = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12}
 
 
 def memory_bytes(text: str) -> int:
-    """Converts text such as `4GB` or `2e9` to bytes. Raises UsageProblem if it cannot be read.
+    """Converts text such as `4GB` or `2e9` to bytes. Raises UsageError if it cannot be read.
 
     >>> [memory_bytes(t) for t in ("4GB", "1.5g", "800 MB")]
     [4000000000, 1500000000, 800000000]
     """
     found = re.fullmatch(r"(\d+(?:\.\d+)?(?:e\d+)?)\s*([KMGT]?)i?B?", text.strip(), re.IGNORECASE)
     if found is None:
-        raise UsageProblem(f"--memory takes an amount such as 4GB or 500MB, not {text!r}")
+        raise UsageError(f"--memory takes an amount such as 4GB or 500MB, not {text!r}")
     amount = float(found[1]) * _UNITS[found[2].upper()]
-    if not allowance.MEMORY_BYTES_MIN <= amount < 1e18:
-        raise UsageProblem(
-            f"--memory {text}: give at least {allowance.MEMORY_BYTES_MIN // 10**6}MB, which sunder itself needs"
+    if not resource_limits.MEMORY_BYTES_MIN <= amount < 1e18:
+        raise UsageError(
+            f"--memory {text}: give at least {resource_limits.MEMORY_BYTES_MIN // 10**6}MB, which sunder itself needs"
         )
     return int(amount)
 
 
 def with_limits(command: Callable[..., int]) -> Callable[..., int]:
-    """Adds the options that limit the cost of judging. The command gets them as `allowed`, an `Allowance`.
+    """Adds the options that limit the cost of judging. The command gets them as `allowed`, an `ResourceLimits`.
 
     If the command exceeds a limit, it prints a message and returns the exit code for `unknown`.
     """
@@ -147,9 +147,9 @@ def with_limits(command: Callable[..., int]) -> Callable[..., int]:
         from sunder.checkers.verdict import OverBudget
         from sunder.harness.machine import exits, screen
 
-        allowed = allowance.Allowance(
+        allowed = resource_limits.ResourceLimits(
             None if memory is None else memory_bytes(memory),
-            allowance.SECONDS if time is None else positive_seconds("--time", time),
+            resource_limits.SECONDS if time is None else positive_seconds("--time", time),
         )
         try:
             return command(allowed=allowed, **rest)

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.faults import faults_without_effect, struck
+from sunder.checkers.health.faults import faults_without_effect, struck
 from sunder.harness.systems.driver import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
 from sunder.workloads.set import KEY

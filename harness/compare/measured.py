@@ -12,7 +12,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.compare import measure
 from sunder.harness.compare.measure import Death, Partition, Unmeasured, WrongClock
 from sunder.harness.compare.plan import Design
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.run import configuration, plugins
@@ -63,7 +63,7 @@ def newest(settings: Settings) -> results.Saved | None:
     for file in folders:
         try:
             saved = results.read_run(file.parent)
-        except UsageProblem:
+        except UsageError:
             continue
         about = saved.environment
         is_current = not about.get("interrupted") and about.get("plugins", {}).get(client) == version
@@ -78,7 +78,7 @@ def problem(run: results.Saved | None) -> str:
     if run is None or run.results is None:
         return "the run did not finish"
     if run.results.verdict is Valid.HARNESS_ERROR:
-        return run.results.sentence
+        return run.results.message
     try:
         history = journal.read_journal(run.folder / run_files.HISTORY)
         shape.check_shape(history)

@@ -53,7 +53,7 @@ DESIGNS = _designs()
 class Fault(msgspec.Struct, frozen=True):
     """A fault that every run injects, if the system supports it.
 
-    `entry` is an entry of a fault schedule (docs/faults.md), with the placeholders SMALL and LEADER for nodes. If this
+    `entry` is an entry of a fault schedule (docs/reference/faults.md), with the placeholders SMALL and LEADER for nodes. If this
     is the last fault of a run, the clients stop `until` seconds after the start of the run.
     """
 
@@ -83,7 +83,7 @@ def named(names: tuple[str, ...]) -> tuple[Design, ...]:
 
 
 def settings(design: Design, runs: Path, seed: int) -> Settings:
-    """Returns the settings of the run that measures a design. Raises UsageProblem if the system does not support them."""
+    """Returns the settings of the run that measures a design. Raises UsageError if the system does not support them."""
     faults = [fault for fault in FAULTS if fault.family not in SYSTEMS[design.system].excluded_faults]
     asked = {
         "system": design.system,

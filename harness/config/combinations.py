@@ -10,19 +10,19 @@ from sunder.harness.config import yaml_text
 
 
 class Combination(msgspec.Struct, frozen=True):
-    """A named group of settings. `sentence` says what the group tests.
+    """A named group of settings. `description` says what the group tests.
 
     `settings` are written as in a settings file.
     """
 
-    sentence: str
+    description: str
     settings: dict[str, Any]
 
 
 def _read() -> dict[str, Combination]:
     content = yaml.load(Path(__file__).with_suffix(".yaml").read_text("utf-8"), yaml_text.LOADER)
     defaults = content.pop("defaults")
-    return {name: Combination(own.pop("sentence"), {**defaults, **own}) for name, own in content.items()}
+    return {name: Combination(own.pop("description"), {**defaults, **own}) for name, own in content.items()}
 
 
 COMBINATIONS = _read()

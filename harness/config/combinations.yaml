@@ -14,66 +14,66 @@ defaults:
   keys: 8
 
 cart:
-  sentence: A shopping cart under the default faults.
+  description: A shopping cart under the default faults.
   workload: cart
   nemesis: partition,kill,pause,clock
 
 set:
-  sentence: Many clients add to one set, by reading and writing one key.
+  description: Many clients add to one set, by reading and writing one key.
   workload: set
   nemesis: partition,kill,pause,clock
 
 register:
-  sentence: Clients read, write and delete several keys, with current and outdated contexts.
+  description: Clients read, write and delete several keys, with current and outdated contexts.
   nemesis: partition,kill,pause,clock
 
 register-power:
-  sentence: Acknowledged writes survive power loss.
+  description: Acknowledged writes survive power loss.
   nemesis: power,partition
 
 register-network:
-  sentence: Slow and lossy links, broken connections, and some partitions.
+  description: Slow and lossy links, broken connections, and some partitions.
   nemesis: network,partition
   nemesis_interval: 1
 
 swarm:
-  sentence: Each seed makes some faults frequent and others rare or absent. Includes crash loops and partitions around home replicas.
+  description: Each seed makes some faults frequent and others rare or absent. Includes crash loops and partitions around home replicas.
   nemesis: partition,kill,stop,pause,clock,network,power
   time: 20
   swarm: true
 
 destroyed-in-turn:
-  sentence: One node after another loses its disk. All replicas agree again before the next disk is lost. No acknowledged write may be lost.
+  description: One node after another loses its disk. All replicas agree again before the next disk is lost. No acknowledged write may be lost.
   nemesis: wipe,rollback,rot,partition,kill
   time: 30
   nemesis_interval: 1
   keys: 150
 
 quiet:
-  sentence: No faults. Concurrent clients alone must not break causality.
+  description: No faults. Concurrent clients alone must not break causality.
   nemesis: none
 
 strict:
-  sentence: "Strict quorums: no fallback nodes and no hints."
+  description: "Strict quorums: no fallback nodes and no hints."
   options: {sloppy: false}
 
 handoff-only:
-  sentence: Hinted handoff is the only repair mechanism. Every durable hint must be delivered.
+  description: Hinted handoff is the only repair mechanism. Every durable hint must be delivered.
   keys: 100
   options: {read_repair: "off", anti_entropy: false}
 
 handoff-converges:
-  sentence: Hinted handoff is the only repair mechanism, and no node dies. All replicas must agree in the end.
+  description: Hinted handoff is the only repair mechanism, and no node dies. All replicas must agree in the end.
   nemesis: partition,pause
   keys: 100
   options: {read_repair: "off", anti_entropy: false}
 
 read-repair-only:
-  sentence: Read repair is the only repair mechanism.
+  description: Read repair is the only repair mechanism.
   options: {hinted_handoff: false, anti_entropy: false}
 
 anti-entropy-only:
-  sentence: Anti-entropy is the only repair mechanism. All replicas must agree before the final reads.
+  description: Anti-entropy is the only repair mechanism. All replicas must agree before the final reads.
   keys: 80
   options:
     hinted_handoff: false
@@ -81,7 +81,7 @@ anti-entropy-only:
     config.token_ranges: 8 # use few token ranges with many keys each, so that nodes compare a range in several steps
 
 creeping-rot:
-  sentence: The disks of all nodes are damaged, one after another. Then all nodes restart. Nodes that check their disks in time lose nothing.
+  description: The disks of all nodes are damaged, one after another. Then all nodes restart. Nodes that check their disks in time lose nothing.
   nemesis: rot,kill
   keys: 400
   creeping_rot: true
@@ -89,17 +89,17 @@ creeping-rot:
   options: {anti_entropy_rebuild: 0.3}
 
 mixed-hashes:
-  sentence: Half of the nodes use a newer version of the tree hashes, as during an upgrade. Anti-entropy between the two halves stops, but everything else works.
+  description: Half of the nodes use a newer version of the tree hashes, as during an upgrade. Anti-entropy between the two halves stops, but everything else works.
   options: {mixed_hashes: true}
 
 deletes:
-  sentence: As many deletes as writes, and some values expire. Tombstones are removed as early as possible.
+  description: As many deletes as writes, and some values expire. Tombstones are removed as early as possible.
   workload: deletes
   keys: 30
   options: {reap_after: 0.3}
 
 deletes-membership:
-  sentence: Tombstones are removed while members change. Deleted values must not return.
+  description: Tombstones are removed while members change. Deleted values must not return.
   workload: deletes
   nemesis: membership,partition,kill
   keys: 30
@@ -107,21 +107,21 @@ deletes-membership:
   options: {reap_after: 0.3, config.reap_batch: 2, config.token_ranges: 8, reaper.SLICE: 2}
 
 deletes-lww:
-  sentence: The last write wins, and clocks are wrong. A delete must win over the value that its coordinator had stored.
+  description: The last write wins, and clocks are wrong. A delete must win over the value that its coordinator had stored.
   workload: deletes
   nemesis: partition,clock
   keys: 60
   options: {mode: lww, reap_after: 0.3}
 
 membership:
-  sentence: Nodes join, leave and are replaced. Each seed combines this with other faults.
+  description: Nodes join, leave and are replaced. Each seed combines this with other faults.
   nemesis: membership,partition,kill,network,clock
   swarm: true
   keys: 40
   spares: 2
 
 membership-split:
-  sentence: During a partition, each side changes the members of the cluster. Afterwards, all nodes must agree on one change.
+  description: During a partition, each side changes the members of the cluster. Afterwards, all nodes must agree on one change.
   nemesis: membership,partition
   nemesis_interval: 1
   keys: 40
@@ -129,7 +129,7 @@ membership-split:
   spares: 2
 
 transfer-only:
-  sentence: After a membership change, the new home replicas get earlier writes only from the data transfer.
+  description: After a membership change, the new home replicas get earlier writes only from the data transfer.
   nemesis: membership
   nemesis_interval: 1
   keys: 100
@@ -137,14 +137,14 @@ transfer-only:
   options: {read_repair: "off", anti_entropy: false}
 
 power-kill:
-  sentence: Kills and power losses. After a restart, a node may find data that is only in the page cache. It must sync this data before it relies on it.
+  description: Kills and power losses. After a restart, a node may find data that is only in the page cache. It must sync this data before it relies on it.
   nemesis: power,kill,partition
   options:
     value_bytes: 3000 # longer than a sector, so that power loss can tear a record
     log_segment_bytes: 16384
 
 merges:
-  sentence: Nodes constantly merge small log files, and are killed during merges. Deleted keys are written again.
+  description: Nodes constantly merge small log files, and are killed during merges. Deleted keys are written again.
   workload: deletes
   nemesis: kill,partition
   time: 20 # use a long run, because some bugs appear only after a restart at a rare moment
@@ -152,34 +152,34 @@ merges:
   options: {reap_after: 0.3, log_segment_bytes: 1024}
 
 disk-lost:
-  sentence: One node restarts with an empty disk or an old copy of its data. It must not reuse version numbers.
+  description: One node restarts with an empty disk or an old copy of its data. It must not reuse version numbers.
   nemesis: wipe,rollback,partition
 
 disk-rot:
-  sentence: The disk of one node is damaged, while the node runs or is down.
+  description: The disk of one node is damaged, while the node runs or is down.
   nemesis: rot,kill,partition
   options: {log_segment_bytes: 2048}
 
 disk-errors:
-  sentence: Fsyncs fail or are slow, and disks fill up. A node that cannot write must exit, and restart with the data that was synced.
+  description: Fsyncs fail or are slow, and disks fill up. A node that cannot write must exit, and restart with the data that was synced.
   nemesis: fsync,slow-disk,disk-full,power
   keys: 150
   # Turn off anti-entropy and read repair, because they would hide lost writes.
   options: {log_segment_bytes: 4096, read_repair: "off", anti_entropy: false}
 
 lww:
-  sentence: The last writer wins. Lost writes are counted, not judged.
+  description: The last writer wins. Lost writes are counted, not judged.
   workload: set
   nemesis: partition,kill,pause,clock
   options: {mode: lww}
 
 primaries:
-  sentence: Sloppy quorums with pr = pw = 2. Fallback nodes must not count as home replicas, or clients miss their own writes.
+  description: Sloppy quorums with pr = pw = 2. Fallback nodes must not count as home replicas, or clients miss their own writes.
   workload: sessions
   options: {pr: 2, pw: 2}
 
 strict-sessions:
-  sentence: Strict quorums that differ between requests, over many keys. Every client must see its own writes.
+  description: Strict quorums that differ between requests, over many keys. Every client must see its own writes.
   workload: sessions
   nemesis: partition,kill
   rate: 80
@@ -187,7 +187,7 @@ strict-sessions:
   options: {sloppy: false}
 
 one-key:
-  sentence: One key, strict quorums and constant partitions. A read must not return older values than the previous read.
+  description: One key, strict quorums and constant partitions. A read must not return older values than the previous read.
   workload: sessions
   nemesis: partition
   nemesis_interval: 0.5
@@ -197,7 +197,7 @@ one-key:
   options: {sloppy: false}
 
 every-copy:
-  sentence: W is 3 and R is 1, while several nodes lose power. A node must not acknowledge a write that it has not synced.
+  description: W is 3 and R is 1, while several nodes lose power. A node must not acknowledge a write that it has not synced.
   workload: sessions
   nemesis: power
   nemesis_interval: 0.6
@@ -206,7 +206,7 @@ every-copy:
   options: {w: 3, r: 1, sloppy: false, read_repair: "off", anti_entropy: false}
 
 hinted-copies:
-  sentence: W is 3, and hinted handoff is the only repair mechanism. Each home replica must have every acknowledged write, or a hint for it must exist.
+  description: W is 3, and hinted handoff is the only repair mechanism. Each home replica must have every acknowledged write, or a hint for it must exist.
   nemesis: power,partition
   nemesis_interval: 0.6
   rate: 150
@@ -214,7 +214,7 @@ hinted-copies:
   options: {w: 3, read_repair: "off", anti_entropy: false}
 
 buckets:
-  sentence: One bucket has its own mode and quorums. Writes return no values, so clients send the context of their last read.
+  description: One bucket has its own mode and quorums. Writes return no values, so clients send the context of their last read.
   workload: sessions
   nemesis: partition,kill
   rate: 80
@@ -222,7 +222,7 @@ buckets:
   options: {bucket_properties: true, returnbody: false, sloppy: false}
 
 big-trees:
-  sentence: Anti-entropy is the only repair mechanism, and there are thousands of keys. So nodes search deep hash trees and exchange many pages.
+  description: Anti-entropy is the only repair mechanism, and there are thousands of keys. So nodes search deep hash trees and exchange many pages.
   nemesis: partition,kill
   time: 5
   nemesis_interval: 1
@@ -240,7 +240,7 @@ big-trees:
     reconcile.NODES_MAX: 4
 
 pruned-clocks:
-  sentence: Seven nodes write two keys, but the version clock of each key keeps only two entries. So nodes often write after the clock has dropped their entry.
+  description: Seven nodes write two keys, but the version clock of each key keeps only two entries. So nodes often write after the clock has dropped their entry.
   workload: sessions
   nemesis: partition,clock
   nemesis_interval: 0.7
@@ -255,19 +255,19 @@ pruned-clocks:
     epochs.RETIRED_MAX: 1
 
 actors:
-  sentence: Nodes that write one key are killed repeatedly. Each restart adds an entry to the key's version clock, until the clock drops old entries.
+  description: Nodes that write one key are killed repeatedly. Each restart adds an entry to the key's version clock, until the clock drops old entries.
   nemesis: kill,partition,clock
   nemesis_interval: 0.7
   keys: 1
   options: {config.clock_entries_max: 6}
 
 append:
-  sentence: Strictly serializable transactions on lists, in the transactional database txdb.
+  description: Strictly serializable transactions on lists, in the transactional database txdb.
   system: txdb
   workload: append
 
 write-skew:
-  sentence: Pairs of transactions that try to insert the same row, in txdb. Only one of the two may succeed.
+  description: Pairs of transactions that try to insert the same row, in txdb. Only one of the two may succeed.
   system: txdb
   workload: write-skew
   nemesis: partition,pause

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem, unknown
+from sunder.harness.config.settings import UsageError, unknown
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
@@ -24,7 +24,7 @@ _TYPES = {
 def decode(content: Mapping[str, Any], kind: type[_Struct], source: str) -> _Struct:
     """Makes a struct from the content of a file.
 
-    `source` is the file's name in error messages. Raises UsageProblem for an unknown key or a value of the wrong type.
+    `source` is the file's name in error messages. Raises UsageError for an unknown key or a value of the wrong type.
     """
     fields = [field.encode_name for field in msgspec.structs.fields(kind)]
     for key in content:
@@ -33,15 +33,15 @@ def decode(content: Mapping[str, Any], kind: type[_Struct], source: str) -> _Str
     try:
         return msgspec.convert(content, kind)
     except msgspec.ValidationError as problem:
-        raise UsageProblem(f"{source}: {_sentence(str(problem))}") from None
+        raise UsageError(f"{source}: {_message(str(problem))}") from None
 
 
-def _sentence(problem: str) -> str:
+def _message(problem: str) -> str:
     """Rewrites an error of msgspec for users who do not know Python.
 
-    >>> _sentence("Expected `int` >= 1 - at `$.workers`")
+    >>> _message("Expected `int` >= 1 - at `$.workers`")
     'workers: expected a whole number >= 1'
-    >>> _sentence("Expected `str | array | null`, got `object` - at `$.parts[0].worlds`")
+    >>> _message("Expected `str | array | null`, got `object` - at `$.parts[0].worlds`")
     'parts[0].worlds: expected text, a list or nothing, got keys and values'
     """
     what, _, where = problem.rpartition(" - at `$.")

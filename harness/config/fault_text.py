@@ -54,7 +54,7 @@ def words(fault: str) -> Mapping[str, Option]:
         name = field.name.removesuffix("_ns").removesuffix("_ms")
         default = "custom" if field.name in DESCRIPTIONS else field.default
         found[name] = Option(
-            sentence="",
+            description="",
             name=name,
             field=field.name,
             form=_form(field.name, hints[field.name]),

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, cast, get_args, get_origin
 
 import msgspec
 
-from sunder.harness.config.settings import Help, UsageProblem, duration_seconds, unknown
+from sunder.harness.config.settings import Help, UsageError, duration_seconds, unknown
 
 METAVAR_MAX = 24
 """The maximum length of a list of possible values in the help. Longer lists are not shown."""
@@ -38,9 +38,9 @@ class Option(Help, frozen=True, kw_only=True):
     @property
     def help(self) -> str:
         """The help text of the option, including the default."""
-        if not self.sentence or self.default in (None, False, ()):
-            return self.sentence
-        return f"{self.sentence}  [default: {self.text(self.default)}]"
+        if not self.description or self.default in (None, False, ()):
+            return self.description
+        return f"{self.description}  [default: {self.text(self.default)}]"
 
     @property
     def key(self) -> str:
@@ -100,20 +100,20 @@ def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
     return tuple(found)
 
 
-def option(sentence: str, default: Any, *others: Any) -> Any:
+def option(description: str, default: Any, *others: Any) -> Any:
     """Declares an option of a client or system, such as `acks = sunder.option("replicas that must store a record",
     "all", "1")`.
 
     Users choose its value with `--option acks=1`, and the methods find it in `self.acks`. If `others` are given, users
     can choose only the default or one of these values. Otherwise, any value of the default's type is allowed.
-    Raises UsageProblem for values that users cannot write.
+    Raises UsageError for values that users cannot write.
     """
     for value in (default, *others):
         if type(value) not in (int, float, bool, str):
-            raise UsageProblem(f"the value of an option must be a number, text, True or False, not {value!r}")
+            raise UsageError(f"the value of an option must be a number, text, True or False, not {value!r}")
     form = _choice((default, *others)) if others else form_of(type(default))
     return Option(
-        sentence=sentence,
+        description=description,
         metavar=form.metavar,
         field="",
         form=form,
@@ -140,7 +140,7 @@ def read(
     """Reads settings as users write them. Returns a dict from key to value.
 
     `options` has the known settings by key. Error messages use `kind` to name the settings, and `place` to say where
-    they were written. Raises UsageProblem for an unknown key or an impossible value.
+    they were written. Raises UsageError for an unknown key or an impossible value.
     """
     found: dict[str, Any] = {}
     for name, value in written.items():
@@ -151,7 +151,7 @@ def read(
             try:
                 found[key] = option.read(value)
             except ValueError as problem:
-                raise UsageProblem(f"{place}{name} cannot be {value!r}: {problem}") from None
+                raise UsageError(f"{place}{name} cannot be {value!r}: {problem}") from None
     return found
 
 

@@ -8,7 +8,7 @@ CUTOFF = 0.6
 """The minimum similarity between a misspelt name and the name that a message suggests (difflib's ratio)."""
 
 
-class UsageProblem(Exception):
+class UsageError(Exception):
     """A mistake of the user. The message says what is wrong and what to do, in one sentence."""
 
 
@@ -32,7 +32,7 @@ PLUGGABLE = {"workload": "workload", "nemesis": "nemesis", "checker": "checkers"
 """The kinds of things that plugins can add (harness/run/plugins.py), each with the setting that names them."""
 
 
-def unknown(kind: str, word: object, known: Iterable[str]) -> UsageProblem:
+def unknown(kind: str, word: object, known: Iterable[str]) -> UsageError:
     """Returns the exception for an unknown name. Its message suggests known names.
 
     >>> print(unknown("mutant", "hint", ["hint-pop-first", "no-dots", "hint-window"]))
@@ -48,7 +48,7 @@ def unknown(kind: str, word: object, known: Iterable[str]) -> UsageProblem:
     else:
         hint = f"choose one of {every}" if names else "none exists"
     own = " (if it is your own: --plugin FILE)" if kind in PLUGGABLE else ""
-    return UsageProblem(f"unknown {kind} {str(word)!r}: {hint}{own}")
+    return UsageError(f"unknown {kind} {str(word)!r}: {hint}{own}")
 
 
 def duration_seconds(text: str | float) -> float:
@@ -76,11 +76,11 @@ _UNIT_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 def positive_seconds(name: str, text: str | float) -> float:
-    """Converts the duration that a user has written for `name` to seconds. Raises UsageProblem if it is not positive."""
+    """Converts the duration that a user has written for `name` to seconds. Raises UsageError if it is not positive."""
     try:
         seconds = duration_seconds(text)
     except ValueError as problem:
-        raise UsageProblem(f"{name} cannot be {text!r}: {problem}") from None
+        raise UsageError(f"{name} cannot be {text!r}: {problem}") from None
     if not 0 < seconds < 1e9:
-        raise UsageProblem(f"{name} cannot be {text!r}: choose more than 0s")
+        raise UsageError(f"{name} cannot be {text!r}: choose more than 0s")
     return seconds

@@ -9,7 +9,7 @@ import msgspec
 from sunder.harness.config.problems import (  # noqa: F401  many modules import them from here
     PLUGGABLE,
     MachineProblem,
-    UsageProblem,
+    UsageError,
     duration_seconds,
     nearest,
     unknown,
@@ -32,7 +32,7 @@ SEED_MAX = 2**63 - 1
 class Help(msgspec.Struct, frozen=True):
     """Describes a setting for users, and limits its values. Put it into the annotation of the setting's field."""
 
-    sentence: str
+    description: str
     metavar: str = ""
     name: str = ""
     """The name of the command-line option. By default, it is the field's name without its unit."""

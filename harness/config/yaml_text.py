@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import yaml
 
-from sunder.harness.config.problems import UsageProblem, nearest
+from sunder.harness.config.problems import UsageError, nearest
 from sunder.history import limits
 from sunder.history.history import Malformed
 
@@ -27,8 +27,8 @@ class Refused(yaml.YAMLError):
 def document(text: str, source: str) -> Generator[tuple[Any, yaml.Node | None]]:
     """Yields a loader and the root node of the text. The node is None if the text has no content.
 
-    Raises UsageProblem if the text is too large, is nested too deeply, or is not valid YAML. Use the loader only inside
-    the `with` block, so that its errors also become a UsageProblem. `source` is the name of the text in error messages.
+    Raises UsageError if the text is too large, is nested too deeply, or is not valid YAML. Use the loader only inside
+    the `with` block, so that its errors also become a UsageError. `source` is the name of the text in error messages.
     """
     loader = None
     try:
@@ -43,11 +43,11 @@ def document(text: str, source: str) -> Generator[tuple[Any, yaml.Node | None]]:
         mark: Any = getattr(problem, "problem_mark", None)
         line = min(mark.line + 1, len(text.splitlines()) or 1) if mark is not None else 1
         reason = getattr(problem, "problem", None) or str(problem).splitlines()[0]
-        raise UsageProblem(f"{source}, line {line}: this is not valid YAML: {reason}") from None
+        raise UsageError(f"{source}, line {line}: this is not valid YAML: {reason}") from None
     except (ValueError, OverflowError) as problem:  # a value is impossible, such as the date 2025-02-30
-        raise UsageProblem(f"{source} contains an invalid value: {problem}") from None
+        raise UsageError(f"{source} contains an invalid value: {problem}") from None
     except RecursionError:
-        raise UsageProblem(f"{source} is nested too deeply") from None
+        raise UsageError(f"{source} is nested too deeply") from None
     finally:
         if loader is not None:
             loader.dispose()
@@ -80,22 +80,22 @@ def _measure(node: yaml.Node, known: dict[int, tuple[int, int]]) -> tuple[int, i
 
 
 def read_text(path: Path) -> str:
-    """Reads a YAML file as text. Raises UsageProblem if this fails."""
+    """Reads a YAML file as text. Raises UsageError if this fails."""
     try:
         return limits.read_limited(path, limits.YAML_BYTES_MAX).decode("utf-8-sig")
     except Malformed as problem:
-        raise UsageProblem(f"{path}: {problem}") from None
+        raise UsageError(f"{path}: {problem}") from None
     except OSError as problem:
         neighbours = [file.name for file in path.parent.glob("*.y*ml")] if not path.exists() else []
         near = nearest(path.name, neighbours)
         hint = f": did you mean {path.with_name(near)}?" if near else ""
-        raise UsageProblem(f"cannot read {path}: {problem.strerror or problem}{hint}") from None
+        raise UsageError(f"cannot read {path}: {problem.strerror or problem}{hint}") from None
     except UnicodeDecodeError:
-        raise UsageProblem(f"{path} is not text: give a YAML file") from None
+        raise UsageError(f"{path} is not text: give a YAML file") from None
 
 
 def read_documents(path: Path) -> list[Any]:
-    """Reads all documents of a YAML file. Raises UsageProblem if this fails."""
+    """Reads all documents of a YAML file. Raises UsageError if this fails."""
     found: list[Any] = []
     lines = 0
     for part in re.split(r"^---(?=\s|$)", read_text(path), flags=re.MULTILINE):
@@ -108,11 +108,11 @@ def read_documents(path: Path) -> list[Any]:
 
 
 def read_yaml(path: Path) -> dict[str, Any]:
-    """Reads a dict from a YAML or JSON file. Raises UsageProblem if this fails."""
+    """Reads a dict from a YAML or JSON file. Raises UsageError if this fails."""
     with document(read_text(path), str(path)) as (loader, root):
         content = None if root is None else loader.construct_document(root)
     if content is None:
         return {}
     if not isinstance(content, dict):
-        raise UsageProblem(f"{path} must hold keys and values, such as `workload: cart`")
+        raise UsageError(f"{path} must hold keys and values, such as `workload: cart`")
     return {str(key): value for key, value in cast("dict[Any, Any]", content).items()}

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from sunder.harness.config.problems import UsageProblem
+from sunder.harness.config.problems import UsageError
 from sunder.history import limits
 
 SUFFIX = ".sunder"
@@ -35,7 +35,7 @@ SUFFIXES = frozenset({"", ".bz2", ".edn", ".gz", ".json", ".jsonl", ".log", ".tx
 def unpacked(path: Path) -> Path:
     """Unpacks an archive. Returns the folder with its content, or the only file or folder in it.
 
-    If the file is not an archive, returns its path unchanged. Raises UsageProblem if the archive is damaged.
+    If the file is not an archive, returns its path unchanged. Raises UsageError if the archive is damaged.
     """
     if not _is_archive(path):
         return path
@@ -49,7 +49,7 @@ def unpacked(path: Path) -> Path:
             [folder] = inside
         return folder
     except OSError as problem:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} cannot be unpacked into {UNPACKED}: {problem.strerror or problem}"
         ) from None
     except (
@@ -62,9 +62,7 @@ def unpacked(path: Path) -> Path:
         NotImplementedError,
         RuntimeError,
     ) as problem:
-        raise UsageProblem(
-            f"{path} is damaged and cannot be unpacked ({problem}): get another copy"
-        ) from None
+        raise UsageError(f"{path} is damaged and cannot be unpacked ({problem}): get another copy") from None
 
 
 def _is_archive(path: Path) -> bool:
@@ -85,7 +83,7 @@ def _harmless(path: Path) -> Iterator[tuple[str, IO[bytes]]]:
     for count, (name, size, file) in enumerate(_files(path)):
         left -= size
         if count >= ENTRIES_MAX or left < 0:
-            raise UsageProblem(f"{path} is too large: unpack it, and give the folder")
+            raise UsageError(f"{path} is too large: unpack it, and give the folder")
         parts = PurePosixPath(name).parts
         # Skip `..` and absolute paths, which lead out of the archive. Also skip hidden files, and __MACOSX, which macOS adds.
         hidden = any(part.startswith((".", "/", "__MACOSX")) for part in parts)

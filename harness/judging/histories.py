@@ -11,16 +11,16 @@ from typing import Any, cast
 import msgspec
 from msgspec import UNSET
 
+from sunder.checkers import isolation_levels as levels
 from sunder.checkers import models
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
-from sunder.checkers.linearizability import Linearizability
 from sunder.checkers.obligations import Decision, decide
+from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
-from sunder.checkers.transactions import levels
 from sunder.checkers.verdict import Valid, guaranteed
-from sunder.harness.config.problems import UsageProblem, unknown
+from sunder.harness.config.problems import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts
-from sunder.harness.judging.allowance import Allowance
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import head_of, history_file
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
@@ -61,7 +61,7 @@ def parse_options(
     isolation: str | None = None,
     nil_reads: str | None = None,
 ) -> FormatOptions:
-    """Reads the options of the command line. Raises UsageProblem for an unknown format, model or isolation level."""
+    """Reads the options of the command line. Raises UsageError for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
         raise unknown("format", format, formats)
     if model is not None and model not in MODELS:
@@ -70,7 +70,7 @@ def parse_options(
     if isolation is not None and isolation not in known:
         raise unknown("isolation level", isolation, known)
     if nil_reads is not None and nil_reads not in NIL_READS:
-        raise UsageProblem(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
+        raise UsageError(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
     return FormatOptions(
         nil_reads=NIL_READS.get(nil_reads or "", ""),
         isolation=isolation or "",
@@ -87,7 +87,7 @@ def _edn_value(text: str) -> Any:
     except Malformed:
         found = []
     if len(found) != 1:
-        raise UsageProblem(f'--initial takes one value, such as nil, 0 or "text", not {text!r}')
+        raise UsageError(f'--initial takes one value, such as nil, 0 or "text", not {text!r}')
     return str(found[0]) if isinstance(found[0], edn.Symbol) else found[0]
 
 
@@ -100,12 +100,12 @@ def read_histories(
 ) -> list[Reading]:
     """Reads all histories in a file. `progress` receives the share of the file that was read.
 
-    Raises UsageProblem if this fails. With `partial`, the end of the file may be missing.
+    Raises UsageError if this fails. With `partial`, the end of the file may be missing.
     """
     if not _is_foreign(file, options):
         history = read_journal(file, progress)
         if history.torn and not (partial or _was_killed(file)):
-            raise UsageProblem(
+            raise UsageError(
                 f"{file} is truncated: {history.torn}; add --partial to judge the complete lines"
             )
         return [recorded_by_sunder(history, options)]
@@ -119,16 +119,16 @@ def read_histories(
             partial=partial,
         )
     except Malformed as problem:
-        raise UsageProblem(f"{file}: {problem}") from None
+        raise UsageError(f"{file}: {problem}") from None
     return [_at_level(each, options.isolation) for each in found]
 
 
 def read_journal(file: Path, progress: Callable[[float], None] = lambda share: None) -> History:
-    """Reads a history file written by sunder. Raises UsageProblem if it is another kind of file."""
+    """Reads a history file written by sunder. Raises UsageError if it is another kind of file."""
     try:
         return journal.read_journal(file, progress)
     except Malformed as problem:
-        raise UsageProblem(str(problem)) from None
+        raise UsageError(str(problem)) from None
 
 
 def _is_foreign(file: Path, options: FormatOptions) -> bool:
@@ -152,32 +152,32 @@ def _was_killed(file: Path) -> bool:
 def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Reading:
     """Applies the options to a history that sunder wrote, and chooses its checkers.
 
-    Raises UsageProblem if an option contradicts what the history says about itself.
+    Raises UsageError if an option contradicts what the history says about itself.
     """
     if options.initial is not UNSET:
-        raise UsageProblem(
+        raise UsageError(
             "sunder wrote this history and knows its initial values: leave out the option `initial`"
         )
     if options.nil_reads:
-        raise UsageProblem("sunder wrote this history and knows which reads failed: leave out --nil-reads")
+        raise UsageError("sunder wrote this history and knows which reads failed: leave out --nil-reads")
     names: list[str] = []
     if options.model:
         if options.model not in models.MODELS:
-            raise UsageProblem(
+            raise UsageError(
                 "sunder wrote this history and knows its model: leave out --model, or name a model of your own"
             )
         names = [Linearizability.name]
         history = _with_guarantees(
             history, {**history.header.guarantees, Linearizability.name: {"model": options.model}}
         )
-    found = Reading(history=history, format=SUNDER, model="", judged_by=tuple(names), sentence="")
+    found = Reading(history=history, format=SUNDER, model="", judged_by=tuple(names), message="")
     return _at_level(found, options.isolation)
 
 
 def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
     """Reads a list of mappings or a data frame, with the same fields as Jepsen's events.
 
-    Raises UsageProblem if this fails.
+    Raises UsageError if this fails.
     """
     if hasattr(operations, "to_dicts"):
         operations = operations.to_dicts()  # polars
@@ -193,7 +193,7 @@ def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
             nil_reads=options.nil_reads,
         )
     except (Malformed, TypeError) as problem:
-        raise UsageProblem(f"the operations cannot be judged: {problem}") from None
+        raise UsageError(f"the operations cannot be judged: {problem}") from None
     return [_at_level(each, options.isolation) for each in found]
 
 
@@ -207,7 +207,7 @@ def _plain(value: Any) -> Any:
 def _at_level(found: Reading, level: str) -> Reading:
     """Returns a history that will be judged at this isolation level. Without a level, nothing changes.
 
-    Raises UsageProblem if there are no transactions, or if the history lacks data that this level needs.
+    Raises UsageError if there are no transactions, or if the history lacks data that this level needs.
     """
     if not level:
         return found
@@ -217,12 +217,12 @@ def _at_level(found: Reading, level: str) -> Reading:
     if level == "linearizable":
         level = levels.STRICTEST  # the same promise, for transactions
     if level not in levels.LEVELS:
-        raise UsageProblem(
+        raise UsageError(
             f"{level} is not an isolation level for transactions: use one of {', '.join(levels.LEVELS)}"
         )
     guarantee = levels.guaranteed(found.history)
     if not guarantee.timed and level in levels.NEED_TIMES:
-        raise UsageProblem(
+        raise UsageError(
             f"the history does not say when transactions began and ended, so {level} cannot be judged: choose a weaker level"
         )
     terms = msgspec.to_builtins(msgspec.structs.replace(guarantee, level=level), builtin_types=())
@@ -241,7 +241,7 @@ def _at_consistency(found: Reading, level: str) -> Reading:
     if level == "linearizable" and not judged and guarantees.keys() & ALWAYS_STRICT:
         return found
     if not judged or level not in CONSISTENCY_LEVELS:
-        raise UsageProblem(
+        raise UsageError(
             f"the history has no object that can be judged at the level {level}: leave out --isolation"
         )
     terms = {name: {**guaranteed(found.history, name), "consistency": level} for name in judged}
@@ -271,17 +271,17 @@ def check_file(
     *,
     waived: Sequence[str] = (),
     partial: bool = False,
-    allowed: Allowance | None = None,
+    allowed: ResourceLimits | None = None,
     progress: Callable[[Path], AbstractContextManager[Show]] = lambda file: nullcontext(lambda text: None),
 ) -> Iterator[Checked]:
     """Reads and judges every history in a file, a folder or an archive.
 
-    Raises UsageProblem if there is no complete history, or if one of the checkers does not exist. Raises OverBudget or
+    Raises UsageError if there is no complete history, or if one of the checkers does not exist. Raises OverBudget or
     MemoryError if reading exceeds the limits in `allowed`.
     """
     verdicts.must_exist(checkers)
     verdicts.must_be_obligations(waived)
-    allowed = allowed or Allowance()
+    allowed = allowed or ResourceLimits()
     file = history_file(path)
     with progress(file) as show, allowed.step("read"):
         histories = read_histories(
@@ -300,7 +300,7 @@ def check_file(
             try:
                 result = check_history(each, checkers, around, waived)
             except Malformed as problem:
-                raise UsageProblem(f"{file}: {problem}") from None
+                raise UsageError(f"{file}: {problem}") from None
         yield result
 
 

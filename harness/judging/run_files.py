@@ -19,7 +19,7 @@ Their names end with .txt, so that no program runs them by mistake."""
 LATEST = "latest"
 
 VERSION = 2
-"""The version of the format of results.json and of `sunder check --json`. See docs/results.md."""
+"""The version of the format of results.json and of `sunder check --json`. See docs/reference/results.md."""
 
 
 def newest(folder: Path) -> Path | None:

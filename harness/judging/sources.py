@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from sunder.harness.config.problems import UsageProblem
+from sunder.harness.config.problems import UsageError
 from sunder.harness.judging import run_files
 from sunder.history import limits
 from sunder.history.formats import catalog
@@ -14,7 +14,7 @@ def opened(path: Path) -> Path:
     """Returns the folder with the content of a capsule or archive, and unpacks it first if necessary.
 
     If the archive contains only one file or folder, returns the path of that file or folder. If `path` is not an
-    archive, returns it unchanged. Raises UsageProblem if the archive is damaged.
+    archive, returns it unchanged. Raises UsageError if the archive is damaged.
     """
     # Every archive has a zero byte near its start, and text has none.
     if not path.is_file() or b"\0" not in head_of(path, 512):
@@ -47,25 +47,25 @@ def recorded(folder: Path) -> Path | None:
 
 
 def history_file(path: Path) -> Path:
-    """Returns the history file in a file, folder or archive. Raises UsageProblem if there is none."""
+    """Returns the history file in a file, folder or archive. Raises UsageError if there is none."""
     path = opened(path)
     if not path.exists():
-        raise UsageProblem(f"{path} does not exist: give a run folder or a history file")
+        raise UsageError(f"{path} does not exist: give a run folder or a history file")
     if path.is_dir():
         if (file := recorded(path)) is None:
             if (run := run_files.newest(path)) is not None:
-                raise UsageProblem(f"{path} contains several runs: give one of them, such as {run}")
-            raise UsageProblem(f"{path} holds no {run_files.HISTORY}: give a run folder or a history file")
+                raise UsageError(f"{path} contains several runs: give one of them, such as {run}")
+            raise UsageError(f"{path} holds no {run_files.HISTORY}: give a run folder or a history file")
         return _without_links(file, path)
     if not path.is_file():
-        raise UsageProblem(f"{path} is neither a folder nor a file: give a run folder or a history file")
+        raise UsageError(f"{path} is neither a folder nor a file: give a run folder or a history file")
     return _without_links(path, path.parent) if (path.parent / run_files.SETTINGS).is_file() else path
 
 
 def _without_links(file: Path, folder: Path) -> Path:
-    """Returns a file of a run folder. Raises UsageProblem if the way to it has a link, which could lead to a private file."""
+    """Returns a file of a run folder. Raises UsageError if the way to it has a link, which could lead to a private file."""
     if link := limits.link_on_the_way(file, folder):
-        raise UsageProblem(f"{link} is a symbolic link, but a run may contain only files: remove it")
+        raise UsageError(f"{link} is a symbolic link, but a run may contain only files: remove it")
     return file
 
 

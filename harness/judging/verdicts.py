@@ -38,7 +38,7 @@ def judge(
     around: registry.Around = nullcontext,
     witnesses: bool = True,
 ) -> Decision:
-    """Judges a history by the obligations in its header. Raises UsageProblem if a name is unknown.
+    """Judges a history by the obligations in its header. Raises UsageError if a name is unknown.
 
     `chosen` are the checkers that the user names, as in `with_checkers`. `waived` are further obligations that the user
     waives. `failure` is an error of sunder, which the history may lack.
@@ -98,20 +98,20 @@ def with_checkers(header: Header, chosen: Sequence[str]) -> Header:
 
 
 def with_waivers(header: Header, names: Sequence[str]) -> Header:
-    """Waives obligations for the user. Raises UsageProblem if no obligation can have one of the names."""
+    """Waives obligations for the user. Raises UsageError if no obligation can have one of the names."""
     must_be_obligations(names)
     return msgspec.structs.replace(header, waived=dict.fromkeys(names, "--waive names it") | header.waived)
 
 
 def must_exist(checkers: Iterable[str]) -> None:
-    """Raises UsageProblem if one of the names is not a checker."""
+    """Raises UsageError if one of the names is not a checker."""
     for name in checkers:
         if name not in registry.CHECKERS:
             raise unknown("checker", name, registry.CHECKERS)
 
 
 def must_be_obligations(names: Iterable[str]) -> None:
-    """Raises UsageProblem for a name that no obligation can have. Other runs of a campaign may have the others."""
+    """Raises UsageError for a name that no obligation can have. Other runs of a campaign may have the others."""
     with_kinds = {checker for kind, (checker, _) in KINDS.items() if kind != "load"}
     known = [*KINDS, *(name for name in registry.CHECKERS if name not in with_kinds)]
     for name in names:

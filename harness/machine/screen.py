@@ -123,9 +123,9 @@ def verdict(word: str) -> str:
     return paint(word.upper(), COLOURS.get(word, "bold"))
 
 
-def headline(word: str, sentence: str) -> str:
+def headline(word: str, message: str) -> str:
     """Returns the verdict, followed by the sentence. The verdict is not repeated if the sentence begins with it."""
-    return f"{verdict(word)}  {sentence.removeprefix(f'{word}: ')}"
+    return f"{verdict(word)}  {message.removeprefix(f'{word}: ')}"
 
 
 def duration(seconds: float) -> str:

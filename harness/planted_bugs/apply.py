@@ -53,7 +53,7 @@ class Mutant(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    sentence: str
+    description: str
     mirrors: str
     patches: tuple[Patch, ...]
     combination: str

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from sunder.checkers.agreement import Agreement
+from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.verdict import Verdict
 from sunder.harness.report.markup import Markup, el, join
 from sunder.harness.report.parts import heading, picture

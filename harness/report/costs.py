@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.outages import Cost, Outages
+from sunder.checkers.health.outages import Cost, Outages
 from sunder.checkers.verdict import Verdict
 from sunder.harness.report.markup import Markup, join
 from sunder.harness.report.parts import heading, table

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from sunder.checkers.faults import faults_not_injected
+from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict
 from sunder.harness.config.problems import duration_seconds
@@ -27,7 +27,7 @@ def unproved(
             yield status, f"{', '.join(others)}: for the same reason"
     said = " ".join(text for _, text in alike)
     for verdict in verdicts:
-        if verdict.anomalies and not verdict.judged and verdict.anomalies[0].sentence not in said:
+        if verdict.anomalies and not verdict.judged and verdict.anomalies[0].message not in said:
             yield "seen, not judged", f"{verdict.checker}: {verdict.reason}"
         if verdict.not_judged:
             yield "not judged", verdict.not_judged

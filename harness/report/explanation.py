@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from sunder.checkers.explanation import witness_lines
 from sunder.checkers.obligations import Obligation
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly, Verdict
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.judging.histories import Checked
 from sunder.harness.report import coverage
 from sunder.history.history import NEVER, History, Malformed
@@ -24,7 +24,7 @@ class FoundAnomaly(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         measured = "" if self.verdict.judged else " (measured only)"
-        return f"{self.verdict.checker}/{self.anomaly.kind}{measured}: {self.anomaly.sentence}"
+        return f"{self.verdict.checker}/{self.anomaly.kind}{measured}: {self.anomaly.message}"
 
     def explained(self) -> list[str]:
         """Describes the anomaly operation by operation, and the faults at that time.
@@ -33,8 +33,8 @@ class FoundAnomaly(msgspec.Struct, frozen=True):
         """
         anomaly = self.anomaly
         if not (self.verdict.judged and anomaly.without):
-            from sunder.checkers.necessity import Examination
-            from sunder.checkers.subhistory import Source
+            from sunder.checkers.witness.minimal_witness import Examination
+            from sunder.checkers.witness.subhistory import Source
 
             anomaly = Examination(Source(self.history), CHECKERS[self.verdict.checker]()).of(anomaly)
         return [*witness_lines(anomaly, self.history), *faults_during(anomaly, self.history)]
@@ -67,7 +67,7 @@ def kinds_found(verdicts: Sequence[Verdict], headline: str = "") -> Iterator[str
     if sum(count for _, _, count in found) < 2:
         return
     for checker, each, count in found:
-        example = "" if each.sentence in headline else f": {each.sentence}"
+        example = "" if each.message in headline else f": {each.message}"
         yield f"{count:,} x {checker}/{each.kind}{example}"
 
 
@@ -76,7 +76,7 @@ def _worst(verdicts: Sequence[Verdict], history: History, headline: str) -> list
         if verdict.fails:
             for anomaly in verdict.anomalies:
                 if anomaly.witness:
-                    head = [] if anomaly.sentence in headline else [f"{verdict.checker}: {anomaly.sentence}"]
+                    head = [] if anomaly.message in headline else [f"{verdict.checker}: {anomaly.message}"]
                     return [
                         *head,
                         *witness_lines(anomaly, history, proof=False),

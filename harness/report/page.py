@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from sunder.checkers.faults import faults_not_injected
+from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import REPEATABLE
@@ -13,7 +13,15 @@ from sunder.harness.report import agreement, client_operations, costs, coverage,
 from sunder.harness.report.charts import fault_spans, metrics
 from sunder.harness.report.markup import Content, Markup, el, join
 from sunder.harness.report.next_steps import Step
-from sunder.harness.report.parts import asset, command_box, document, facts, icon, sentence, titled_section
+from sunder.harness.report.parts import (
+    asset,
+    command_box,
+    document,
+    facts,
+    format_message,
+    icon,
+    titled_section,
+)
 from sunder.harness.report.results import Results
 from sunder.harness.report.run_data import RunData
 from sunder.harness.report.wording import count, duration, listed, mapping, plain, seconds
@@ -115,7 +123,7 @@ def _verdict(
 ) -> Markup:
     header = run.history.header
     broken = [v for v in results.ordered if v.fails and v.anomalies]
-    result = results.sentence.removeprefix(f"{results.verdict}: ")
+    result = results.message.removeprefix(f"{results.verdict}: ")
     names = [*(v.checker for v in results.results), *(each.name for each in results.obligations)]
     checker = next((name for name in names if result.startswith(f"{name}: ")), "")
     result = result.removeprefix(f"{checker}: ")
@@ -152,14 +160,14 @@ def _verdict(
             el("span", checker, class_="by") if checker else None,
             class_="word",
         ),
-        el("h1", sentence(_capital(result)) or "No reason was given"),
+        el("h1", format_message(_capital(result)) or "No reason was given"),
         el("div", *_cause(run, results, broken), class_="cause")
         if results.verdict is Valid.INVALID and broken
         else None,
         *(el("p", _capital(f"{summary}."), class_="lead") for summary in summaries),
         *(
-            el("p", el("b", f"{word.capitalize()}: "), sentence(f"{text}."), class_="lead")
-            for word, text in coverage.unproved(results.obligations, results.ordered, results.sentence)
+            el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."), class_="lead")
+            for word, text in coverage.unproved(results.obligations, results.ordered, results.message)
         ),
         _repeat(command, header.world, lacks_options=bool(options) and "--option" not in command),
         facts(about),
@@ -196,7 +204,7 @@ def _cause(run: RunData, results: Results, broken: Sequence[Verdict]) -> Iterato
                 yield el("p", el("b", "Number: "), f"{number:,} anomalies of this kind ({each.kind}).")
             elif each is not first and each.kind != cause:
                 also = f"Also ({number:,}): " if number > 1 else "Also: "
-                yield el("p", el("b", also), sentence(f"{_short(each)}."))
+                yield el("p", el("b", also), format_message(f"{_short(each)}."))
 
 
 def _when(run: RunData, anomaly: Anomaly) -> str:
@@ -230,7 +238,7 @@ def _seen_ns(o: Operation) -> int:
 def _short(anomaly: Anomaly) -> str:
     """Returns the sentence about an anomaly, but without details that its witness shows anyway."""
     # The database's own words and its top frame name a crash, so they are no details.
-    said = anomaly.sentence if anomaly.trace else ": ".join(anomaly.sentence.split(": ")[:2])
+    said = anomaly.message if anomaly.trace else ": ".join(anomaly.message.split(": ")[:2])
     return re.sub(r" \(events? [^)]*\)", "", said)
 
 
@@ -315,7 +323,7 @@ def _notices(results: Results, run: RunData, environment: Mapping[str, Any]) -> 
         )
     if not len(run.history):
         said.append("The history is empty: no client sent a request.")
-    notices = [el("p", sentence(text), class_="notice") for text in said]
+    notices = [el("p", format_message(text), class_="notice") for text in said]
     if "\n" in results.error:  # the headline leaves out errors with several lines
         summary = el("summary", "The harness failed. Show the traceback")
         notices.append(

@@ -59,10 +59,10 @@ def favicon(verdict: str) -> str:
     )
 
 
-def sentence(words: str) -> Markup:
+def format_message(words: str) -> Markup:
     """Converts a text to HTML. Parts between backticks are shown as code.
 
-    >>> sentence("`put 1` is lost")
+    >>> format_message("`put 1` is lost")
     '<code>put 1</code> is lost'
     """
     parts = words.split("`")

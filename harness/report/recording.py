@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import next_steps, results
 from sunder.harness.report.page import render
@@ -59,7 +59,7 @@ class Recording:
         """Creates the folder, and writes the settings and the environment, so that an interrupted run can still be read.
 
         If this run repeats another one, `repeats` is `replay` or `small`. The folder's name then contains this word.
-        `campaign` is the folder of the run's campaign, if any. Raises UsageProblem if the folder cannot be written.
+        `campaign` is the folder of the run's campaign, if any. Raises UsageError if the folder cannot be written.
         """
         assert settings.seed is not None, settings
         now = datetime.now(UTC)
@@ -155,11 +155,11 @@ def incomplete(folder: Path, problem: OSError) -> str:
 def create_folder(runs: Path, title: str, seed: int, at: datetime, *, latest: bool = True) -> Path:
     """Creates a new run folder. With `latest`, also points `runs/latest` to it.
 
-    Raises UsageProblem if the title is not allowed, or if the folder cannot be created.
+    Raises UsageError if the title is not allowed, or if the folder cannot be created.
     """
     # Refuse titles that lead to another folder, because somebody else may have chosen the title.
     if "/" in title or title.startswith("."):
-        raise UsageProblem(
+        raise UsageError(
             f"a run cannot be named {title!r}: choose a name without / and without a leading dot"
         )
     stem = f"{at.astimezone(UTC):%Y%m%dT%H%M%SZ}-{seed}"
@@ -171,7 +171,7 @@ def create_folder(runs: Path, title: str, seed: int, at: datetime, *, latest: bo
             break
         except FileExistsError:
             if not folder.parent.is_dir():
-                raise UsageProblem(
+                raise UsageError(
                     f"{folder.parent} exists and is not a folder: choose another folder with --runs"
                 ) from None
             attempt += 1
@@ -224,8 +224,8 @@ def discard_folder(folder: Path) -> None:
         folder.parent.rmdir()
 
 
-def _unwritable(folder: Path, problem: OSError) -> UsageProblem:
-    return UsageProblem(f"cannot write {folder}: {problem.strerror}: choose another folder with --runs")
+def _unwritable(folder: Path, problem: OSError) -> UsageError:
+    return UsageError(f"cannot write {folder}: {problem.strerror}: choose another folder with --runs")
 
 
 def write_report(

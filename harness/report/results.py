@@ -12,7 +12,7 @@ import msgspec
 from sunder.checkers.obligations import LOSSES, Decision, Obligation
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import LOST, PRECEDENCE, Anomaly, Valid, Verdict
-from sunder.harness.config.settings import BUILT_IN, Settings, UsageProblem
+from sunder.harness.config.settings import BUILT_IN, Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.run import configuration, plugins
 from sunder.harness.run.test import Outcome
@@ -36,7 +36,7 @@ class Results(msgspec.Struct, frozen=True, kw_only=True):
     format: str = FORMAT
     version: int = run_files.VERSION
     verdict: Valid
-    sentence: str
+    message: str
     seed: int
     fingerprints: tuple[str, ...] = ()
     results: tuple[Verdict, ...] = ()
@@ -184,7 +184,7 @@ def judged(header: Header, decision: Decision) -> Results:
     """Returns the results of a run, as its folder keeps them."""
     return Results(
         verdict=decision.verdict,
-        sentence=decision.sentence,
+        message=decision.message,
         seed=header.seed,
         fingerprints=fingerprints(header, decision.checks),
         results=decision.checks,
@@ -197,7 +197,7 @@ def of(outcome: Outcome) -> Results:
     """Returns the results of a finished run."""
     decision = Decision(
         verdict=outcome.verdict,
-        sentence=outcome.sentence,
+        message=outcome.message,
         checks=tuple(outcome.verdicts),
         obligations=outcome.obligations,
     )
@@ -213,16 +213,16 @@ def title(folder: Path) -> str:
 def find_run(path: Path) -> Path:
     """Finds a run folder. `path` may be the folder itself, a link to it, or a file in it.
 
-    Raises UsageProblem if there is no run folder at this path.
+    Raises UsageError if there is no run folder at this path.
     """
     folder = path if path.is_dir() else path.parent
     if not path.exists():
-        raise UsageProblem(f"there is no {path}: give the folder of a run, such as runs/{run_files.LATEST}")
+        raise UsageError(f"there is no {path}: give the folder of a run, such as runs/{run_files.LATEST}")
     if not (folder / run_files.SETTINGS).is_file():
         inside = run_files.newest(folder) if path.is_dir() else None
         if inside is not None:
-            raise UsageProblem(f"{path} contains several runs: give one of them, such as {inside}")
-        raise UsageProblem(
+            raise UsageError(f"{path} contains several runs: give one of them, such as {inside}")
+        raise UsageError(
             f"{path} is not a run folder, because it has no {run_files.SETTINGS}: give a run folder, such as runs/{run_files.LATEST}"
         )
     # Resolve a link such as `runs/latest` now, because the next run changes it.
@@ -230,7 +230,7 @@ def find_run(path: Path) -> Path:
 
 
 def read_run(path: Path) -> Saved:
-    """Reads the settings, results and environment of a run. Raises UsageProblem if they cannot be read."""
+    """Reads the settings, results and environment of a run. Raises UsageError if they cannot be read."""
     folder = find_run(path)
     content = _content(folder / run_files.SETTINGS, dict[str, Any])
     settings = configuration.saved(content, source=str(folder / run_files.SETTINGS))
@@ -249,7 +249,7 @@ def _results(path: Path) -> Results:
     """Reads a results.json file, which may come from an earlier version."""
     version = _content(path, _Version).version
     if version not in READABLE:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} has version {version}, and this release reads versions {READABLE[0]} to {run_files.VERSION}: "
             "use the release that wrote it, or judge the history again with sunder check"
         )
@@ -257,15 +257,15 @@ def _results(path: Path) -> Results:
 
 
 def _content(path: Path, kind: type[T]) -> T:
-    """Reads a JSON file. Raises UsageProblem if it does not contain a value of this type."""
+    """Reads a JSON file. Raises UsageError if it does not contain a value of this type."""
     try:
         return msgspec.json.decode(limits.stored(path), type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, OSError, RecursionError) as problem:
-        raise UsageProblem(f"{path} cannot be read: {problem}") from None
+        raise UsageError(f"{path} cannot be read: {problem}") from None
 
 
 def refuse_links(folder: Path) -> None:
-    """Raises UsageProblem if a run folder contains a link, a pipe or a device.
+    """Raises UsageError if a run folder contains a link, a pipe or a device.
 
     If somebody else made the folder, a link could copy this user's private files into the report or capsule. Reading a
     pipe could take forever.
@@ -278,7 +278,7 @@ def refuse_links(folder: Path) -> None:
         for file in inner.glob(pattern):
             if file.is_symlink() or not (file.is_file() or file.is_dir()):
                 kind = "a symbolic link" if file.is_symlink() else "a pipe or a device"
-                raise UsageProblem(f"{file} is {kind}, but a run may contain only files: remove it")
+                raise UsageError(f"{file} is {kind}, but a run may contain only files: remove it")
 
 
 def read_logs(folder: Path) -> dict[str, str]:

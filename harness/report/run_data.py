@@ -6,9 +6,9 @@ from typing import Any
 
 import numpy as np
 
-from sunder.checkers.explanation import WitnessText
-from sunder.checkers.subhistory import Source
 from sunder.checkers.verdict import Anomaly
+from sunder.checkers.witness.explanation import WitnessText
+from sunder.checkers.witness.subhistory import Source
 from sunder.harness.report import client_operations
 from sunder.harness.report.charts import fault_spans
 from sunder.history.history import NEVER, History, Malformed, Operation

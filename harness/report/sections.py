@@ -8,20 +8,20 @@ from typing import Any
 import msgspec
 import yaml
 
-from sunder.checkers.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
+from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.config import yaml_text
 from sunder.harness.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
 from sunder.harness.report.charts.fault_spans import FaultSpan
 from sunder.harness.report.markup import Content, Markup, el, join
 from sunder.harness.report.parts import (
     all_printable,
+    format_message,
     heading,
     icon,
     more,
-    sentence,
     table,
     titled_section,
     tone,
@@ -95,7 +95,7 @@ def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) ->
             el("a", "Show it on the timeline", href=f"#timeline&anomaly={position + 1}"),
         ]
     kind = f"{verdict.checker} / {anomaly.kind}" + ("" if verdict.judged else " (measured only)")
-    summary = el("span", sentence(anomaly.sentence), class_="sentence"), el("span", kind, class_="kind")
+    summary = el("span", format_message(anomaly.message), class_="message"), el("span", kind, class_="kind")
     return el(
         "details",
         el("summary", *summary),
@@ -321,7 +321,7 @@ def obligations(found: Sequence[Obligation]) -> Markup:
                 class_=f"state tone-{TONES[each.status]}",
             ),
             "What must be true": el("span", each.claim, class_="hint"),
-            "Evidence": sentence(cut(each.text, LOG_TEXT_MAX)),
+            "Evidence": format_message(cut(each.text, LOG_TEXT_MAX)),
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )
@@ -367,7 +367,7 @@ def _checker(v: Verdict) -> Markup:
             icon(tone(v)),
             el("span", v.checker, class_="title"),
             el("span", tone(v).replace("-", " "), class_="outcome"),
-            el("span", sentence(v.reason or PROMISES.get(v.checker, "")), class_="reason"),
+            el("span", format_message(v.reason or PROMISES.get(v.checker, "")), class_="reason"),
         ),
         el("div", *(parts or [el("p", "No evidence was recorded.", class_="hint")]), class_="inside"),
         class_=f"checker tone-{tone(v)}",

@@ -8,7 +8,7 @@ import zipfile
 from contextlib import suppress
 from pathlib import Path
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.worlds import samples
 
@@ -20,7 +20,7 @@ _EARLIEST_ZIP_TIME = (1980, 1, 1, 0, 0, 0)
 def pack(folder: Path, file: Path) -> int:
     """Packs a run folder into a capsule, and returns the number of files in it.
 
-    Raises UsageProblem if the run did not finish, or if the capsule already exists.
+    Raises UsageError if the run did not finish, or if the capsule already exists.
     """
     from sunder.harness.report import results
 
@@ -28,12 +28,12 @@ def pack(folder: Path, file: Path) -> int:
     saved = results.read_run(folder)
     missing = [name for name in NEEDED if not (folder / name).is_file()]
     if missing or saved.results is None:
-        raise UsageProblem(
+        raise UsageError(
             f"{folder} has no {', '.join(missing) or run_files.RESULTS}, as the run did not finish: run it again with"
             f" `{results.repeating(saved)}`"
         )
     if file.exists():
-        raise UsageProblem(f"{file} exists: choose another file, or remove it")
+        raise UsageError(f"{file} exists: choose another file, or remove it")
     parts = [folder / name for name in PARTS if (folder / name).is_file()]
     parts += sorted((folder / run_files.NODES).glob("*.log"))
     parts += sorted((folder / run_files.CLIENT).rglob("*.txt"))
@@ -46,7 +46,7 @@ def pack(folder: Path, file: Path) -> int:
                 archive.writestr(entry, part.read_bytes(), zipfile.ZIP_DEFLATED)
         temporary.rename(file)
     except OSError as problem:
-        raise UsageProblem(f"cannot write {file}: {problem.strerror}: choose another --output") from None
+        raise UsageError(f"cannot write {file}: {problem.strerror}: choose another --output") from None
     finally:
         with suppress(OSError):
             temporary.unlink()

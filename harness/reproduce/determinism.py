@@ -63,9 +63,9 @@ def add_verdict(outcome: Outcome, difference: str) -> Outcome:
     verdicts = [*outcome.verdicts, broken]
     if outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
         also = "; also, a second run with the same seed differed, which is an error of the harness"
-        return msgspec.structs.replace(outcome, sentence=outcome.sentence + also, verdicts=verdicts)
+        return msgspec.structs.replace(outcome, message=outcome.message + also, verdicts=verdicts)
     error = decide((), [broken])
-    return msgspec.structs.replace(outcome, verdict=error.verdict, sentence=error.sentence, verdicts=verdicts)
+    return msgspec.structs.replace(outcome, verdict=error.verdict, message=error.message, verdicts=verdicts)
 
 
 # The second process

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageProblem
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageError
 from sunder.harness.machine import screen
 from sunder.harness.report import next_steps, results
 from sunder.harness.reproduce import confidence
@@ -18,7 +18,7 @@ from sunder.harness.run import configuration, plugins
 from sunder.nemeses.schedule import Schedule
 
 TEST = '''\
-"""{sentence}
+"""{message}
 
 Found {world} by {title}, seed {seed}{planted}.
 Minimised by `sunder shrink` to {left} of {total} operations and faults in {attempts} executions.
@@ -32,7 +32,7 @@ SCHEDULE = {schedule}
 def test_{slug}() -> None:
     result = replay(SCHEDULE{arguments})
     assert not result.ineffective, "a fault had no effect, so this test proves nothing: shrink the failure again"
-    assert not result.failures, result.sentence
+    assert not result.failures, result.message
 '''
 
 RATE = """\
@@ -59,7 +59,7 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
     # Prefer an anomaly on the wanted key. On real nodes, the failure may appear on another key.
     alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]
     alike.sort(key=lambda a: a.key != wanted[2])
-    sentence = alike[0].sentence if alike else outcome.sentence
+    message = alike[0].message if alike else outcome.message
     planted = f", with the planted bug {source.settings.mutant}" if source.settings.mutant else ""
     idle = tuple(ineffective_faults(outcome))
     arguments: dict[str, Any] = {"ineffective": idle} if idle else {}
@@ -75,7 +75,7 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
     if used := tuple(plugins.words()[1::2]):
         arguments["plugins"] = used
     text = TEST.format(
-        sentence=in_docstring(sentence),
+        message=in_docstring(message),
         world=WHERE[source.settings.world],
         title=in_docstring(source.settings.title),
         seed=source.settings.seed,
@@ -100,13 +100,13 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
 
 
 def check_writable(file: Path) -> None:
-    """Raises UsageProblem if the test file cannot be written."""
+    """Raises UsageError if the test file cannot be written."""
     if file.exists():
-        raise UsageProblem(f"--emit {file} exists already: choose another file, or remove it")
+        raise UsageError(f"--emit {file} exists already: choose another file, or remove it")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
     except OSError as problem:
-        raise UsageProblem(f"cannot write --emit {file}: {problem.strerror}: choose another file") from None
+        raise UsageError(f"cannot write --emit {file}: {problem.strerror}: choose another file") from None
 
 
 def in_docstring(text: str) -> str:

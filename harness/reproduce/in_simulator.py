@@ -43,7 +43,7 @@ class CandidateTest(msgspec.Struct, frozen=True):
 
     def judge(self, candidate: Schedule) -> Judged:
         outcome = runner.run(self.settings, candidate, lean=self.lean)
-        return Judged(same=self.wanted in failures(outcome), sentence=difference(outcome, self.wanted))
+        return Judged(same=self.wanted in failures(outcome), message=difference(outcome, self.wanted))
 
 
 def tests_of(settings: Settings, wanted: Failure) -> tuple[CandidateTest, CandidateTest]:
@@ -70,15 +70,15 @@ def shrink(source: Input, settings: Settings, wanted: Sequence[Failure], budget_
     After an interrupt, returns the smallest schedule so far.
     """
     until = time.monotonic() + budget_s
-    sentence = ""
+    message = ""
     for number in range(VARIANTS_MAX if source.settings.world != "sim" else 1):
         schedule = variant(source.schedule, "sim", number)
         first = runner.run(settings, schedule)
-        sentence = first.sentence
+        message = first.message
         failure = _most_similar(failures(first), wanted)
         if failure is not None and (shrunk := _smallest(source, settings, schedule, failure, until)):
             return shrunk
-    return Shrunk(schedule=source.schedule, attempts=0, why=sentence)
+    return Shrunk(schedule=source.schedule, attempts=0, why=message)
 
 
 def _smallest(

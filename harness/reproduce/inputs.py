@@ -12,7 +12,7 @@ import msgspec
 
 from sunder.checkers.verdict import Anomaly, Verdict
 from sunder.harness.config import earlier
-from sunder.harness.config.settings import IN_KUBERNETES, Settings, UsageProblem, unknown
+from sunder.harness.config.settings import IN_KUBERNETES, Settings, UsageError, unknown
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
@@ -99,7 +99,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(path: Path) -> Input:
-    """Reads a run folder, a capsule, a schedule or a history. Raises UsageProblem if it cannot be read."""
+    """Reads a run folder, a capsule, a schedule or a history. Raises UsageError if it cannot be read."""
     path = sources.opened(path)
     try:
         if not path.is_file() or (
@@ -112,13 +112,13 @@ def read(path: Path) -> Input:
             return Input(name=str(path), schedule=(schedule := _loaded(path)), settings=settings_of(schedule))
         return _history(path)
     except Malformed as problem:
-        raise UsageProblem(str(problem)) from None
+        raise UsageError(str(problem)) from None
     except OSError as problem:
-        raise UsageProblem(f"{path} cannot be read: {problem.strerror or problem}") from None
+        raise UsageError(f"{path} cannot be read: {problem.strerror or problem}") from None
 
 
 def of_schedule(content: Mapping[str, Any], world: str = "sim") -> Input:
-    """Reads a schedule and prepares it for a run in `world`. Removes the planted bug from the settings. Raises UsageProblem if the schedule
+    """Reads a schedule and prepares it for a run in `world`. Removes the planted bug from the settings. Raises UsageError if the schedule
     is not valid.
     """
     try:
@@ -126,7 +126,7 @@ def of_schedule(content: Mapping[str, Any], world: str = "sim") -> Input:
         here = msgspec.structs.replace(settings_of(schedule), world=world, mutant=None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
-        raise UsageProblem(str(problem)) from None
+        raise UsageError(str(problem)) from None
 
 
 def _loaded(source: Path | bytes) -> Schedule:
@@ -140,12 +140,12 @@ def _converted(schedule: Schedule) -> Schedule:
 def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     """Returns the settings for replaying a saved run in `world`.
 
-    `own` has the settings that only the user may choose, such as hosts. Raises UsageProblem if one of them is missing, or
+    `own` has the settings that only the user may choose, such as hosts. Raises UsageError if one of them is missing, or
     if the schedule cannot be run, for example because it names an unknown node.
     """
     configuration.must_exist("world", world)
     if world == "sim" and (problem := configuration.not_simulated(source.settings)):
-        raise UsageProblem(problem)
+        raise UsageError(problem)
     given = read_settings(own)
     held = dict(source.settings.withheld)
     unused = {"sim": held.keys(), "docker": {"hosts", *IN_KUBERNETES}}.get(world, set[str]())
@@ -156,14 +156,14 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     )
     configuration.check_names(settings)
     for problem in configuration.problems_on_this_machine(settings):
-        raise UsageProblem(problem)
+        raise UsageError(problem)
     for problem in SYSTEMS[settings.system](with_constants_of(settings, source.schedule)).problems():
-        raise UsageProblem(f"{source.name}: {problem}")
+        raise UsageError(f"{source.name}: {problem}")
     check_schedule(source.name, source.schedule, settings)
     return settings
 
 
-def _with_code(run: results.Saved, problem: UsageProblem) -> UsageProblem:
+def _with_code(run: results.Saved, problem: UsageError) -> UsageError:
     """If the run folder has a copy of the missing plugin, returns an error that says how to load this copy.
 
     sunder does not load the copy itself, because a stranger may have written it.
@@ -179,7 +179,7 @@ def _with_code(run: results.Saved, problem: UsageProblem) -> UsageProblem:
                 else ""
             )
             lacking = f". Ask the sender for {', '.join(run.not_copied)}" if run.not_copied else ""
-            return UsageProblem(
+            return UsageError(
                 f"{run.folder} needs the code in {copy}: read it, save it as {shlex.quote(name)}, and add --plugin {shlex.quote(name)}"
                 + limits.short(more + lacking, 1000)
             )
@@ -190,13 +190,13 @@ def _run(run: results.Saved) -> Input:
     results.refuse_links(run.folder)
     file = run.folder / run_files.SCHEDULE
     if run.results is not None and not file.is_file():
-        raise UsageProblem(
+        raise UsageError(
             f"{run.folder} has no {run_files.SCHEDULE}: run the test again with `{results.repeating(run)}`"
         )
     schedule = _loaded(file) if file.is_file() else Schedule()
     try:
         configuration.validate(run.settings, elsewhere=True)
-    except UsageProblem as problem:
+    except UsageError as problem:
         raise _with_code(run, problem) from None
     journal = limits.stored(run.folder / run_files.HISTORY, sys.maxsize) if run.results is not None else None
     return Input(
@@ -213,7 +213,7 @@ def _run(run: results.Saved) -> Input:
 def _history(path: Path) -> Input:
     history = journals.read_journal(path)
     if history.torn:
-        raise UsageProblem(f"{path} is truncated: {history.torn}: give the run folder instead")
+        raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
     schedule = _converted(Schedule.from_history(history))
     return Input(
         name=str(path),
@@ -237,11 +237,11 @@ def settings_of(schedule: Schedule) -> Settings:
         settings = configuration.saved({**config, **about}, source="its config")
         configuration.validate(settings, elsewhere=True)
         if schedule.workload not in ("", settings.workload):
-            raise UsageProblem(
+            raise UsageError(
                 f"its `workload` is {schedule.workload}, but its `config` names the workload {settings.workload}: "
                 "name the same workload in both"
             )
-    except UsageProblem as problem:
+    except UsageError as problem:
         raise Malformed(f"the schedule cannot be run: {problem}") from None
     return with_families_of(settings, schedule)
 
@@ -260,16 +260,16 @@ class _CartMeta(_Meta, kw_only=True):
 
 
 def check_schedule(name: str, schedule: Schedule, settings: Settings) -> None:
-    """Raises UsageProblem for the first operation or fault that cannot be run. `name` is the schedule's name in the message."""
+    """Raises UsageError for the first operation or fault that cannot be run. `name` is the schedule's name in the message."""
     workload = WORKLOADS[settings.workload]
     for i, op in enumerate(schedule.ops):
         if wrong := _wrong_operation(op, workload):
-            raise UsageProblem(f"{name}: operation {i}: {wrong}")
+            raise UsageError(f"{name}: operation {i}: {wrong}")
     nodes = (*node_names(settings), *spare_names(settings))
     for i, fault in enumerate(schedule.faults):
         for node in nodes_in(fault.fault):
             if node not in nodes:
-                raise UsageProblem(f"{name}: fault {i}: {unknown('node', node, nodes)}")
+                raise UsageError(f"{name}: fault {i}: {unknown('node', node, nodes)}")
 
 
 def _wrong_operation(op: TimedOp, workload: Workload) -> str:

@@ -21,7 +21,7 @@ from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, failures
-from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, harms_of, part
+from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
 from sunder.harness.run import runner
 from sunder.harness.run.test import Outcome
 from sunder.nemeses import pacing
@@ -30,7 +30,7 @@ from sunder.nemeses.schedule import Schedule, TimedFault
 TURNS = 3
 """How many times to try each part of the schedule if no part fails."""
 
-HARMS_MAX = 4
+DISRUPTIONS_MAX = 4
 """How many schedules with a single fault to try."""
 
 PAUSE_NS_MAX = 400_000_000
@@ -171,8 +171,8 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
     first, last = min(o.time for o in mine), max(o.time for o in mine)
     close = [o for o in schedule.ops if first - CONCURRENT_NS <= o.time <= last + CONCURRENT_NS]
     if len(mine) < len(witness):  # the proof needs final reads, so the run cannot end earlier
-        if harms := harms_of(schedule):
-            yield part(schedule, mine, [min(harms, key=lambda f: abs(f.time - last))], anomaly)
+        if disruptions := disruptions_of(schedule):
+            yield part(schedule, mine, [min(disruptions, key=lambda f: abs(f.time - last))], anomaly)
         yield part(schedule, close, [], anomaly)  # a concurrent operation may have undone a write
         yield schedule
         return
@@ -187,8 +187,10 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
     # Try the operations with one fault at a time. If runs of the same schedule differ, try them without faults instead,
     # because `rounds` then repeats them many times in one run.
     if repeats:
-        for harm in [f for f in harms_of(schedule) if f.time <= last][: -HARMS_MAX - 1 : -1]:
-            yield _hurried(msgspec.structs.replace(part(schedule, mine, [harm], anomaly), end=0))
+        for disruption in [f for f in disruptions_of(schedule) if f.time <= last][
+            : -DISRUPTIONS_MAX - 1 : -1
+        ]:
+            yield _hurried(msgspec.structs.replace(part(schedule, mine, [disruption], anomaly), end=0))
     alone = [] if repeats else [(mine, list[TimedFault]())]
     for ops, standing in (*alone, (mine, faults), (close, faults), (so_far, faults)):
         yield msgspec.structs.replace(part(schedule, ops, standing, anomaly), end=0)

@@ -7,7 +7,7 @@ from unittest import SkipTest
 
 import msgspec
 
-from sunder.checkers.faults import faults_without_effect
+from sunder.checkers.health.faults import faults_without_effect
 from sunder.harness.reproduce import inputs, rounds
 from sunder.harness.run import runner
 from sunder.harness.run.plugins import load, load_all
@@ -25,7 +25,7 @@ class Replayed(msgspec.Struct, frozen=True, kw_only=True):
     also check that `failures` is empty. `failures` includes new anomalies, which a half-fixed bug may cause.
     """
 
-    sentence: str
+    message: str
     """The verdict of the last failed replay, or of the last replay if none failed."""
     failures: frozenset[Failure]
     ineffective: tuple[str, ...]
@@ -41,7 +41,7 @@ def replay(
     plugins: Collection[str] = (),
     **own: Any,
 ) -> Replayed:
-    """Runs a schedule until it fails, but at most `times` times. Raises UsageProblem if the schedule cannot be run.
+    """Runs a schedule until it fails, but at most `times` times. Raises UsageError if the schedule cannot be run.
 
     Raises SkipTest if the world is not available here.
 
@@ -68,7 +68,7 @@ def replay(
         if number not in ineffective
     }
     return Replayed(
-        sentence=(failed or outcomes)[-1].sentence,
+        message=(failed or outcomes)[-1].message,
         failures=frozenset[Failure]().union(*map(failures, failed)),
         ineffective=tuple(idle),
     )

@@ -21,7 +21,7 @@ from sunder.harness.reproduce.regression import Failure
 from sunder.harness.run.test import Outcome
 from sunder.harness.systems import rare_branches
 from sunder.nemeses import pacing
-from sunder.nemeses.fault import Harm, Rollback
+from sunder.nemeses.fault import Disruption, Rollback
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 GUESS_END_NS = 4_000_000_000
@@ -33,12 +33,12 @@ CONCURRENT_NS = 100_000_000
 
 
 class Judged(msgspec.Struct, frozen=True):
-    """The result of running a smaller schedule. `same` says whether it shows the same failure. If not, `sentence` says
+    """The result of running a smaller schedule. `same` says whether it shows the same failure. If not, `message` says
     what happened instead.
     """
 
     same: bool
-    sentence: str
+    message: str
 
 
 Judge = Callable[[Schedule], Judged]
@@ -137,7 +137,7 @@ class Minimiser:
         for event in sorted(self.best.events, key=_when):
             known = self._known.get(msgspec.json.encode(without(self.best, [event])))
             if known is not None:
-                yield Needed(event, known.sentence)
+                yield Needed(event, known.message)
 
     def _try(self, candidate: Schedule, step: str) -> bool:
         if candidate == self.best:
@@ -256,10 +256,17 @@ def guesses(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Schedule]:
     of_key = [o for o in schedule.ops if o.key == anomaly.key]
     so_far = [o for o in schedule.ops if o.time <= last + CONCURRENT_NS]
     faults = [f for f in schedule.faults if f.time <= last + HEALED_NS]
-    harms = harms_of(schedule)
-    near = [*[f for f in harms if f.time <= last][:-3:-1], *[f for f in harms if f.time > last][:1]]
+    disruptions = disruptions_of(schedule)
+    near = [
+        *[f for f in disruptions if f.time <= last][:-3:-1],
+        *[f for f in disruptions if f.time > last][:1],
+    ]
     for ops, standing in (
-        *((ops, harm) for harm in (*([harm] for harm in near), []) for ops in (mine, of_key)),
+        *(
+            (ops, disruption)
+            for disruption in (*([disruption] for disruption in near), [])
+            for ops in (mine, of_key)
+        ),
         ([o for o in so_far if o.time >= first - CONCURRENT_NS], faults),
         (so_far, faults),
     ):
@@ -267,11 +274,13 @@ def guesses(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Schedule]:
             yield part(schedule, ops, standing, anomaly)
 
 
-def harms_of(schedule: Schedule) -> list[TimedFault]:
+def disruptions_of(schedule: Schedule) -> list[TimedFault]:
     """Returns the faults that can cause a failure on their own. A rollback cannot, because it needs an earlier
     snapshot.
     """
-    return [f for f in schedule.faults if isinstance(f.fault, Harm) and not isinstance(f.fault, Rollback)]
+    return [
+        f for f in schedule.faults if isinstance(f.fault, Disruption) and not isinstance(f.fault, Rollback)
+    ]
 
 
 def part(
@@ -291,7 +300,7 @@ def part(
 
 
 def constants(schedule: Schedule) -> dict[str, int]:
-    """Returns the store's constants that the run changed (docs/rare-branches.md)."""
+    """Returns the store's constants that the run changed (docs/reference/rare-branches.md)."""
     return rare_branches.recorded_constants(schedule.config)
 
 

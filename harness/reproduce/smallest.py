@@ -33,7 +33,7 @@ def shrink(
     Returns the settings for the world in which it was shrunk, and the result. `own` has the settings that only the user
     may choose, such as hosts. On real nodes, the smallest schedule shows the first failure in `wanted`. In the
     simulator, it may show another one of these failures, because messages have different delays there. If `world` is
-    given, shrinks the run only in this world. Raises UsageProblem if the run is impossible. After `budget_seconds`, no
+    given, shrinks the run only in this world. Raises UsageError if the run is impossible. After `budget_seconds`, no
     further attempt starts.
     """
     end = time.monotonic() + budget_seconds

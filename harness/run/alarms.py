@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.crashes import TERMINATED, UNCAUGHT_EXITS
+from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
 from sunder.harness.run import log_lines, stack_traces
 from sunder.harness.worlds.world import Output
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Remark

@@ -1,6 +1,6 @@
 """Reads keys through every node after the heal, until all nodes give the same answers.
 
-This measures the convergence time of a user's database (checkers/agreement.py). It also gives late writes the time to
+This measures the convergence time of a user's database (checkers/health/agreement.py). It also gives late writes the time to
 arrive, so that the final reads do not report them as lost. The answers may be stale, so the history records them as
 observations of the process PROBE, and not as reads by clients.
 """
@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.agreement import Round
-from sunder.checkers.lost_writes import lacks_writes
-from sunder.checkers.overwrites import UNORDERED
+from sunder.checkers.health.agreement import Round
+from sunder.checkers.registers.lost_writes import lacks_writes
+from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.checkers.verdict import Undecidable
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.run.observation import report_progress

@@ -15,7 +15,7 @@ import msgspec
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.config import earlier, options
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import BUILT_IN, PLUGGABLE, Settings, UsageProblem, World, unknown
+from sunder.harness.config.settings import BUILT_IN, PLUGGABLE, Settings, UsageError, World, unknown
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run import fault_schedule
@@ -53,7 +53,7 @@ REGISTRIES: dict[str, Mapping[str, Any]] = {
 
 
 def must_exist(kind: str, name: str) -> None:
-    """Raises UsageProblem if nothing of this kind has the name."""
+    """Raises UsageError if nothing of this kind has the name."""
     if name not in REGISTRIES[kind]:
         raise unknown(kind, name, REGISTRIES[kind])
 
@@ -64,7 +64,7 @@ def must_exist(kind: str, name: str) -> None:
 def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
     """Reads settings as users write them. `source` is empty for options of the command line.
 
-    Raises UsageProblem if a setting is unknown or has an impossible value.
+    Raises UsageError if a setting is unknown or has an impossible value.
     """
     content = dict(written)
     if (schedule := content.get("faults")) is not None:
@@ -79,7 +79,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
 def settings_of(values: Mapping[str, Any]) -> Settings:
     """Makes settings from their values. Does not check whether a run with them is possible.
 
-    Raises UsageProblem if the settings contain an option that the system does not have.
+    Raises UsageError if the settings contain an option that the system does not have.
     """
     settings = Settings(**{BY_KEY[key].field: value for key, value in values.items()})
     own, known = dict(settings.options), options_of_system(settings.system)
@@ -90,14 +90,14 @@ def settings_of(values: Mapping[str, Any]) -> Settings:
 
 
 def saved(written: Mapping[str, Any], *, source: str) -> Settings:
-    """Reads settings that sunder saved in a file. Raises UsageProblem if they are not valid. Does not check whether a run
+    """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
     return screened(settings_of(read(earlier.converted(written), source)))
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
-    """Returns the settings among environment variables. Raises UsageProblem for an unknown SUNDER_ variable."""
+    """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
     known = {o.variable: o.key for o in OPTIONS}
     found: dict[str, str] = {}
     for variable, value in environment.items():
@@ -124,7 +124,7 @@ def resolve(
     *,
     file_name: str = "the file",
 ) -> Settings:
-    """Makes settings from all sources and checks them. Raises UsageProblem if they cannot be used.
+    """Makes settings from all sources and checks them. Raises UsageError if they cannot be used.
 
     Flags have priority, followed by the environment, the file, the combination and the defaults. If a mutant is given
     without a combination, workload or nemesis, uses the combination that exposes this mutant.
@@ -143,7 +143,7 @@ def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
     """Adds the defaults, and settings that follow from the chosen ones. For example, a workload may need a certain
     system.
 
-    Raises UsageProblem if a name is unknown.
+    Raises UsageError if a name is unknown.
     """
     chosen = dict(chosen)
     if chosen.get("mutant") is not None and not {"combination", "workload", "nemesis"} & chosen.keys():
@@ -160,7 +160,7 @@ def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def defaults(combination: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
-    """Returns the default settings for a combination or system. Raises UsageProblem if a name is unknown.
+    """Returns the default settings for a combination or system. Raises UsageError if a name is unknown.
 
     Leaves out fault families that the system does not support.
     """
@@ -221,14 +221,14 @@ def screened(settings: Settings) -> Settings:
     )
 
 
-def must_repeat(source: str, missing: Mapping[str, str]) -> UsageProblem:
+def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
     """Returns the error for a file with settings that only the user may choose. `missing` maps the key of each such
     setting to its value as text.
 
     The message contains no complete command to copy, because a stranger may have written the file.
     """
     named = ", ".join(text for key, text in missing.items() if BY_KEY[key].metavar)
-    return UsageProblem(
+    return UsageError(
         f"{source} cannot set {', '.join(BY_KEY[key].name for key in missing)}{f' (it names {named})' if named else ''}, because "
         f"the file may come from somebody else: to use this setting, add {' '.join(placeholders(missing))}"
     )
@@ -243,7 +243,7 @@ def placeholders(keys: Iterable[str]) -> list[str]:
 
 
 def check_names(s: Settings) -> None:
-    """Raises UsageProblem if the settings name something unknown, such as a plugin that is not loaded."""
+    """Raises UsageError if the settings name something unknown, such as a plugin that is not loaded."""
     # The combination may be unknown, because a saved run uses only its name, as the title of the run.
     for kind in [kind for kind in REGISTRIES if kind != "combination"]:
         names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
@@ -253,13 +253,13 @@ def check_names(s: Settings) -> None:
 
 
 def validate(s: Settings, *, elsewhere: bool = False) -> None:
-    """Raises UsageProblem for the first problem with these settings.
+    """Raises UsageError for the first problem with these settings.
 
     If `elsewhere` is set, the settings come from another run, whose hosts, containers and faults are not checked.
     """
     check_names(s)
     for problem in chain(_problems(s), () if elsewhere else problems_on_this_machine(s)):
-        raise UsageProblem(problem)
+        raise UsageError(problem)
     if s.faults is not None and not elsewhere:
         from sunder.harness.run import plans
 

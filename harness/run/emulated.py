@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import screen
 from sunder.harness.run import own_files, plugins, reseeding
 from sunder.harness.run.plans import node_names
@@ -69,7 +69,7 @@ def record_in_emulated_machine(
 ) -> Recorded:
     """Runs a test. If `folder` has a recording of the machine, replays it. Otherwise, saves a new recording there.
 
-    Raises UsageProblem for a mistake in the settings, and MachineProblem if the machine does not work.
+    Raises UsageError for a mistake in the settings, and MachineProblem if the machine does not work.
     """
 
     def tell(part: bytes) -> None:
@@ -83,7 +83,7 @@ def record_in_emulated_machine(
     packed = saved.answer(*_prepared(test.settings), requests, tell, screen.note, folder)
     answer: Answer = msgspec.msgpack.decode(zlib.decompress(packed), type=Answer)
     if isinstance(answer, str):
-        raise UsageProblem(answer)
+        raise UsageError(answer)
     return answer
 
 
@@ -95,7 +95,7 @@ def shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds
 
 
 def prepare(settings: Settings, until_seconds: float) -> None:
-    """Saves the state of the machine at this time of a run, so that all futures can start from it."""
+    """Saves the state of the machine at this time of a run, so that all branches can start from it."""
     saved.prepared(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
 
 
@@ -106,9 +106,7 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
     """
     names = [Path(name) for name in plugins.words()[1::2]]
     if other := next((name for name in names if name.suffix != ".py"), None):
-        raise UsageProblem(
-            f"the emulated machine cannot load the module {other}: name its file with --plugin"
-        )
+        raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
     system = SYSTEMS[settings.system](settings)
     own = {*plugins.files(), *(_read_by(system, settings, names) if names else ())}
     image, project, ids, mounted = "", None, {}, {}

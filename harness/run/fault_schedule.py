@@ -1,4 +1,4 @@
-"""Reads and writes fault schedules: YAML lists of faults with their times, targets and durations (docs/faults.md)."""
+"""Reads and writes fault schedules: YAML lists of faults with their times, targets and durations (docs/reference/faults.md)."""
 
 import math
 import re
@@ -12,12 +12,22 @@ import yaml
 from sunder.harness.config import yaml_text
 from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
 from sunder.harness.config.options import Form, Option
-from sunder.harness.config.settings import UsageProblem, unknown
+from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.systems.faults import CUSTOM_FAULTS
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import Draw, shuffled
-from sunder.nemeses.fault import FAMILIES, FAMILY, FAMILY_OF, FAULTS, REPLACED, Fault, Harm, is_instant, undo
+from sunder.nemeses.fault import (
+    FAMILIES,
+    FAMILY,
+    FAMILY_OF,
+    FAULTS,
+    REPLACED,
+    Disruption,
+    Fault,
+    is_instant,
+    undo,
+)
 from sunder.nemeses.plan import SERIES_MAX
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.series import rolling_restart
@@ -40,8 +50,8 @@ class Entry(msgspec.Struct, frozen=True):
     values: dict[str, Any]
     held_ns: int | None = None
 
-    def wrong(self, sentence: object) -> UsageProblem:
-        return _wrong(self.line, sentence)
+    def wrong(self, message: object) -> UsageError:
+        return _wrong(self.line, message)
 
 
 def file_of(value: Any) -> str | None:
@@ -54,35 +64,35 @@ def file_of(value: Any) -> str | None:
 def text_of(value: Any) -> str:
     """Returns a schedule as YAML text. `value` is the name of a file, YAML text or a list.
 
-    Raises UsageProblem if `value` is none of these, or if the file cannot be read.
+    Raises UsageError if `value` is none of these, or if the file cannot be read.
     """
     if isinstance(value, list):
         text = yaml.dump(value, Dumper=yaml_text.DUMPER, default_flow_style=None, sort_keys=False)
     elif not isinstance(value, str) or not value.strip():
-        raise UsageProblem(f"{HERE}: give the name of a YAML file, or a list of faults, not {value!r}")
+        raise UsageError(f"{HERE}: give the name of a YAML file, or a list of faults, not {value!r}")
     else:
         text = value if file_of(value) is None else yaml_text.read_text(Path(value))
     return text.rstrip()
 
 
 def parse(text: str) -> list[Entry]:
-    """Reads the entries of a schedule. Raises UsageProblem if one of them is wrong."""
+    """Reads the entries of a schedule. Raises UsageError if one of them is wrong."""
     with yaml_text.document(text, HERE) as (loader, top):
         root = top
         if isinstance(root, yaml.MappingNode) and [key.value for key, _ in root.value] == ["faults"]:
             root = root.value[0][1]
         if not isinstance(root, yaml.SequenceNode):
-            raise UsageProblem(f"{HERE}: write a list of faults with their times, such as `{EXAMPLE}`")
+            raise UsageError(f"{HERE}: write a list of faults with their times, such as `{EXAMPLE}`")
         nodes = cast("list[yaml.Node]", root.value)
         if len(nodes) > ENTRIES_MAX:
-            raise UsageProblem(
+            raise UsageError(
                 f"{HERE}: it has {len(nodes):,} faults, but at most {ENTRIES_MAX:,} are possible"
             )
         return [_entry(node, loader) for node in nodes]
 
 
-def _wrong(line: int, sentence: object) -> UsageProblem:
-    return UsageProblem(f"{HERE}, line {line}: {sentence}")
+def _wrong(line: int, message: object) -> UsageError:
+    return UsageError(f"{HERE}, line {line}: {message}")
 
 
 def _entry(node: yaml.Node, loader: Any) -> Entry:
@@ -118,7 +128,9 @@ def _fields(fault: str) -> dict[str, Form]:
         lasts = {} if FAMILY[fault].instant else {"for": duration}
         return {"at": duration, **lasts, "nodes": NODES, **options}
     known = {"at": duration, **{word.name: word.form for word in words(fault).values()}}
-    if fault in FAULTS and issubclass(FAULTS[fault], Harm):  # heals and rolling restarts have no duration
+    if fault in FAULTS and issubclass(
+        FAULTS[fault], Disruption
+    ):  # heals and rolling restarts have no duration
         known["for"] = duration
     if any(field in known for field in LINKS):
         known["nodes"] = NODES  # users may name nodes instead of listing all their links
@@ -146,7 +158,7 @@ class _Targets:
         self.entry = entry
 
     def named(self, value: tuple[str, ...]) -> tuple[str, ...]:
-        """Turns a symbol, such as `minority`, into names of nodes. Raises UsageProblem if that is not possible."""
+        """Turns a symbol, such as `minority`, into names of nodes. Raises UsageError if that is not possible."""
         count = len(self.nodes)
         match value:
             case ("all",):
@@ -164,7 +176,7 @@ class _Targets:
                 return value
 
     def check(self, names: Iterable[str]) -> None:
-        """Raises UsageProblem if a node is unknown."""
+        """Raises UsageError if a node is unknown."""
         for name in names:
             if name not in self.nodes and not is_late(name):
                 raise self.entry.wrong(f"{unknown('node', name, self.nodes)}; or write {SYMBOLS}")
@@ -174,7 +186,7 @@ class _Targets:
 
 
 def planned(entries: list[Entry], nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
-    """Returns the faults of a schedule for these nodes, in order of time. Raises UsageProblem if they are impossible.
+    """Returns the faults of a schedule for these nodes, in order of time. Raises UsageError if they are impossible.
 
     Random targets are chosen here.
     """
@@ -182,9 +194,9 @@ def planned(entries: list[Entry], nodes: tuple[str, ...], draw: Draw) -> list[Ti
     for number, entry in enumerate(entries):
         series = _faults(entry, _Targets(nodes, draw, number, entry))
         if entry.held_ns is not None:
-            harm = series[-1].fault
-            assert isinstance(harm, Harm), harm
-            series.append(TimedFault(entry.held_ns, undo(harm)))
+            disruption = series[-1].fault
+            assert isinstance(disruption, Disruption), disruption
+            series.append(TimedFault(entry.held_ns, undo(disruption)))
         events += [
             TimedFault(entry.at_ns + each.time, each.fault, SERIES_MAX * number + i)
             for i, each in enumerate(series)
@@ -202,14 +214,14 @@ def _without_early_heals(events: list[TimedFault]) -> list[TimedFault]:
     for event in events:
         fault = event.fault
         if isinstance(fault, REPLACED):
-            harm = event.order - 1
+            disruption = event.order - 1
             # Whether the time of the heal comes from the fault's field `for`. If not, the heal has its own entry in the
             # schedule.
             by_duration = event.order % SERIES_MAX > 0
-            if by_duration and newest.get(type(fault), harm) != harm:
+            if by_duration and newest.get(type(fault), disruption) != disruption:
                 continue
             newest.pop(type(fault), None)
-        elif isinstance(fault, Harm) and not is_instant(fault):
+        elif isinstance(fault, Disruption) and not is_instant(fault):
             newest[fault.heal] = event.order
         kept.append(event)
     return kept
@@ -265,7 +277,7 @@ def _blocked(values: dict[str, Any], targets: _Targets) -> tuple[Link, ...]:
 def families(entries: list[Entry]) -> tuple[str, ...]:
     """Returns the fault families of a schedule."""
     tags = ["stop" if entry.fault in SERIES else entry.fault for entry in entries]
-    found = {FAMILY_OF[tag] for tag in tags if issubclass(FAULTS[tag], Harm)}
+    found = {FAMILY_OF[tag] for tag in tags if issubclass(FAULTS[tag], Disruption)}
     custom = dict.fromkeys(entry.values["family"] for entry in entries if entry.fault == "custom")
     return (*(f for f in FAMILIES if f in found), *custom)
 
@@ -298,17 +310,17 @@ def _line(entry: dict[str, Any]) -> str:
 def _ends(planned: list[TimedFault]) -> dict[int, int]:
     """Maps the index of each fault to the index of the event that heals it."""
     ends: dict[int, int] = {}
-    open_harms: list[tuple[int, Fault]] = []
+    unhealed: list[tuple[int, Fault]] = []
     for i, event in enumerate(planned):
-        match = next((j for j, heal in reversed(open_harms) if heal == event.fault), None)
+        match = next((j for j, heal in reversed(unhealed) if heal == event.fault), None)
         if match is not None:
             ends[match] = i
-            open_harms = [(j, heal) for j, heal in open_harms if j != match]
-        elif isinstance(event.fault, Harm):
+            unhealed = [(j, heal) for j, heal in unhealed if j != match]
+        elif isinstance(event.fault, Disruption):
             heal = undo(event.fault)
-            if isinstance(heal, REPLACED) and any(heal == other for _, other in open_harms):
+            if isinstance(heal, REPLACED) and any(heal == other for _, other in unhealed):
                 if is_instant(event.fault):
                     continue  # an instant fault does not replace the earlier one, which stays active
-                open_harms = [(j, other) for j, other in open_harms if other != heal]
-            open_harms.append((i, heal))
+                unhealed = [(j, other) for j, other in unhealed if other != heal]
+            unhealed.append((i, heal))
     return ends

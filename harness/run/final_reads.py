@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from sunder.checkers.faults import BACKUP
+from sunder.checkers.health.faults import BACKUP
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.run.comparison import READERS, final_keys
 from sunder.harness.run.observation import OBSERVE_EVERY_NS, report_progress

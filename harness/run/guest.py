@@ -20,7 +20,7 @@ from typing import Any, Literal
 import msgspec
 import uvloop
 
-from sunder.harness.config.settings import MachineProblem, UsageProblem
+from sunder.harness.config.settings import MachineProblem, UsageError
 from sunder.harness.machine import scratch
 from sunder.harness.run import plugins
 from sunder.harness.run.emulated import HOME, Answer, Continuation, Request, Start
@@ -97,7 +97,7 @@ def main() -> None:
         try:
             test = plan(request.settings, schedule, lean=request.lean)
             recorded = record(test, live, folder, tell, started=(system, world), seeds=seeds(request))
-        except (UsageProblem, MachineProblem) as problem:
+        except (UsageError, MachineProblem) as problem:
             answer = str(problem)
         else:
             metrics = (folder / samples.FILE).read_bytes()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def load_plugins() -> None:
-    """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageProblem if one cannot be loaded."""
+    """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageError if one cannot be loaded."""
     if os.environ.get("SUNDER_PLUGINS") or _any_installed(tuple(sys.path)):
         from sunder.harness.run import plugins
 

@@ -15,7 +15,7 @@ import traceback
 from dataclasses import dataclass
 from typing import Any
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.driver import describe
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.world import World
@@ -212,27 +212,27 @@ class Interpreter:
             name = "nemesis" if of_nemesis else f"client {thread}"
             worker.task = self.world.spawn(self._perform(worker, op), name=name)
         else:
-            sentence = f"{describe(problem)} before {op.f!r} was invoked"
-            self._finish(worker, op, self._harness_error(op, sentence, problem))
+            message = f"{describe(problem)} before {op.f!r} was invoked"
+            self._finish(worker, op, self._harness_error(op, message, problem))
 
     async def _perform(self, worker: _Worker, op: Op) -> None:
         assert worker.client is not None
-        sentence, problem, done = "", None, None
+        message, problem, done = "", None, None
         try:
             try:
                 done = await worker.client.invoke(op, self.recorder)
-            except UsageProblem:
+            except UsageError:
                 raise
             except asyncio.CancelledError as raised:
-                sentence, problem = f"the client cancelled itself during {op.f!r}", raised
+                message, problem = f"the client cancelled itself during {op.f!r}", raised
             except Exception as raised:
-                sentence, problem = f"{describe(raised)} during {op.f!r}", raised
+                message, problem = f"{describe(raised)} during {op.f!r}", raised
             if worker.op is not op:  # the operation was cancelled
                 return
-            if not sentence and (wrong := _mismatch(op, done, ("ok", "fail", "info"))):
-                sentence = f"the client's invoke of {op.f!r} {wrong}: return op.completed(...)"
-            if done is None or sentence:
-                done = self._harness_error(op, sentence, problem)
+            if not message and (wrong := _mismatch(op, done, ("ok", "fail", "info"))):
+                message = f"the client's invoke of {op.f!r} {wrong}: return op.completed(...)"
+            if done is None or message:
+                done = self._harness_error(op, message, problem)
             self._finish(worker, op, done)
         except Exception as problem:
             # End the run, because the history cannot be written or an assertion failed.
@@ -258,16 +258,16 @@ class Interpreter:
         if not self._sleeps_through:
             self._wake.set()
 
-    def _harness_error(self, op: Op, sentence: str, problem: BaseException | None = None) -> Op:
+    def _harness_error(self, op: Op, message: str, problem: BaseException | None = None) -> Op:
         """Records an error of the harness. Returns a completion for the operation that failed."""
-        self._note(f"event {op.index}, process {op.process}: {sentence}", problem)
-        return op.completed("info", error=sentence, harness_error=True)
+        self._note(f"event {op.index}, process {op.process}: {message}", problem)
+        return op.completed("info", error=message, harness_error=True)
 
-    def _note(self, sentence: str, problem: BaseException | None = None) -> None:
+    def _note(self, message: str, problem: BaseException | None = None) -> None:
         # Problems with the machine need no traceback, because their messages already say what to do.
         if problem is not None and not isinstance(problem, NodeProblem):
-            sentence = "".join(traceback.format_exception(problem)) + sentence
-        self.errors.append(sentence)
+            message = "".join(traceback.format_exception(problem)) + message
+        self.errors.append(message)
 
     # The end
 

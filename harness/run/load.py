@@ -8,7 +8,7 @@ from sunder.harness.run.plans import faults_of
 from sunder.harness.run.session import Session
 from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
 from sunder.history.op import LEFT_OUT, NEMESIS, Op
-from sunder.nemeses.fault import Harm
+from sunder.nemeses.fault import Disruption
 from sunder.nemeses.plan import continued
 from sunder.nemeses.schedule import Schedule, TimedFault, scripted
 
@@ -131,7 +131,7 @@ class Load:
     def _record_left_out(self) -> None:
         """Records the planned faults that were never injected."""
         for left in self._planned[self._interpreter.faults :]:
-            if isinstance(left.fault, Harm):
+            if isinstance(left.fault, Disruption):
                 value = {"at_ns": left.time, **msgspec.to_builtins(left.fault)}
                 meta = {"family": left.fault.family}
                 self._session.recorder.event(Op(NEMESIS, "info", LEFT_OUT, None, value, meta=meta))

@@ -137,7 +137,7 @@ class FaultNemesis:
         """Returns the operation with the nodes that the fault will hit. The history records it in this form."""
         fault, aim = self.targets.resolve(op.value)
         meta: dict[str, Any] = {"family": fault.family, **op.meta, **({"aim": aim} if aim else {})}
-        meta |= {} if isinstance(fault, faults.Harm) else {"heal": True}
+        meta |= {} if isinstance(fault, faults.Disruption) else {"heal": True}
         return Op(op.process, op.type, faults.tag_of(fault), op.key, fault, op.error, op.node, meta)
 
     async def invoke(self, op: Op, recorder: Recorder | None = None) -> Op:
@@ -151,7 +151,7 @@ class FaultNemesis:
                 await self._record_state("before", op.index)
             done = await self._invoke(op)
             await self._record_state("after", op.index)
-        ended = not isinstance(op.value, faults.Harm | EndCustom | faults.SettleRing)
+        ended = not isinstance(op.value, faults.Disruption | EndCustom | faults.SettleRing)
         if ended and not self._starting and not self._changing:
             waiting, self._unended = self._unended, []
             for heal in waiting:
@@ -230,7 +230,7 @@ class FaultNemesis:
             self._unended = [heal for heal in self._unended if heal != faults.undo(fault)]
         if isinstance(fault, faults.SettleRing) and self._changing is None:
             self._note_changes(evidence)
-        if isinstance(fault, faults.Harm) and evidence.verified and not faults.is_instant(fault):
+        if isinstance(fault, faults.Disruption) and evidence.verified and not faults.is_instant(fault):
             self.standing[fault.family if isinstance(fault, Custom) else op.f] = fault.heal
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._starting or self._changing else {}
         return op.completed("ok", evidence, **meta)
@@ -332,7 +332,7 @@ class FaultNemesis:
             hit = {*nodes_in(each.fault)}
             if faults.takes_nodes(each.fault):
                 taken |= hit
-            elif isinstance(each.fault, faults.Harm) or not hit or not hit <= taken:
+            elif isinstance(each.fault, faults.Disruption) or not hit or not hit <= taken:
                 return self.world.now_ns() + each.time - planned[0].time
         return NEVER
 

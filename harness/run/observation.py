@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.properties import Calls, stopped
+from sunder.checkers.health.properties import Calls, stopped
 from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.load import Load
 from sunder.harness.run.session import Session, probes
@@ -86,7 +86,7 @@ class Observation:
         self._goes_on = False
         for task in self._watching:
             if task.done():
-                task.result()  # raises UsageProblem if the user's code is wrong
+                task.result()  # raises UsageError if the user's code is wrong
             task.cancel()
         for node, calls in self._calls.items() if self._watching else ():
             said = msgspec.to_builtins(calls)

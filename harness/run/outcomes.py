@@ -32,7 +32,7 @@ def judged(test: Test, recorded: Recorded, folder: Path | None, *, seconds: floa
     return Outcome(
         **msgspec.structs.asdict(recorded),
         verdict=decision.verdict,
-        sentence=decision.sentence,
+        message=decision.message,
         verdicts=list(decision.checks),
         obligations=decision.obligations,
         history=history,

@@ -7,14 +7,14 @@ import msgspec
 
 from sunder.harness.config import options
 from sunder.harness.config.fault_text import duration_text
-from sunder.harness.config.settings import BUILT_IN, Settings, UsageProblem, unknown
+from sunder.harness.config.settings import BUILT_IN, Settings, UsageError, unknown
 from sunder.harness.run import fault_schedule
 from sunder.harness.run.nemesis import Budget
 from sunder.harness.run.test import Test
 from sunder.harness.systems import rare_branches
 from sunder.harness.systems.registry import SYSTEMS, fitting
 from sunder.harness.worlds.simulator.draws import Draws
-from sunder.nemeses.fault import DESTRUCTIVE, Harm, Quiesce, Replace, Restart
+from sunder.nemeses.fault import DESTRUCTIVE, Disruption, Quiesce, Replace, Restart
 from sunder.nemeses.nemesis import NEMESES
 from sunder.nemeses.plan import SERIES_MAX, Scope, budget, creeping, parts, scheme, swarm
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -35,7 +35,7 @@ def plan(settings: Settings, schedule: Schedule | None = None, *, lean: bool = F
     settings = msgspec.structs.replace(settings, seed=seed)
     faults, families = faults_of(settings, seed), settings.families
     if settings.swarm:  # a swarm leaves out some families, so only the remaining ones must have an effect
-        strike = harmful_families([*faults, *(schedule.faults if schedule is not None else ())])
+        strike = disruptive_families([*faults, *(schedule.faults if schedule is not None else ())])
         families = tuple(name for name in families if name in strike)
     return Test(
         settings=settings,
@@ -114,16 +114,16 @@ def faults_of(settings: Settings, seed: int, begin_ns: int = 0) -> list[TimedFau
         varied=settings.swarm,
     )
     for event in drawn if NEMESES.keys() & set(settings.nemesis) else ():
-        if isinstance(event.fault, Harm) and event.fault.family not in settings.families:
-            raise UsageProblem(
+        if isinstance(event.fault, Disruption) and event.fault.family not in settings.families:
+            raise UsageError(
                 f"the nemesis {', '.join(settings.nemesis)} injects {event.fault.family}, which is missing from its `families`:"
                 " add it there"
             )
     return drawn
 
 
-def harmful_families(planned: Iterable[TimedFault]) -> set[str]:
-    return {event.fault.family for event in planned if isinstance(event.fault, Harm)}
+def disruptive_families(planned: Iterable[TimedFault]) -> set[str]:
+    return {event.fault.family for event in planned if isinstance(event.fault, Disruption)}
 
 
 def with_families_of(settings: Settings, schedule: Schedule) -> Settings:
@@ -131,21 +131,21 @@ def with_families_of(settings: Settings, schedule: Schedule) -> Settings:
 
     The settings lack some of these families if users have added faults to the schedule by hand.
     """
-    more = sorted(harmful_families(schedule.faults) - set(settings.families))
+    more = sorted(disruptive_families(schedule.faults) - set(settings.families))
     return msgspec.structs.replace(settings, nemesis=(*settings.nemesis, *more)) if more else settings
 
 
 def with_constants_of(settings: Settings, schedule: Schedule) -> Settings:
     """Returns the settings, with the store's constants from the recorded run.
 
-    Without these constants, the replay would choose new ones from the seed. Raises UsageProblem if the schedule is damaged.
+    Without these constants, the replay would choose new ones from the seed. Raises UsageError if the schedule is damaged.
     """
     if settings.system != BUILT_IN:
         return settings
     try:
         constants = rare_branches.recorded_constants(schedule.config)
     except msgspec.ValidationError as problem:
-        raise UsageProblem(f"the schedule's constants cannot be read: {problem}: correct them") from None
+        raise UsageError(f"the schedule's constants cannot be read: {problem}: correct them") from None
     constants = options.read(rare_branches.constant_options(), constants, "constant")
     own = {name: value for name, value in settings.options if "." not in name}
     recorded = fitting(constants.items(), settings.system, settings.world)
@@ -161,7 +161,7 @@ def budget_of(settings: Settings) -> Budget:
 
 
 def check_schedule(settings: Settings) -> None:
-    """Raises UsageProblem if the fault schedule in `settings.faults` does not fit the other settings.
+    """Raises UsageError if the fault schedule in `settings.faults` does not fit the other settings.
 
     For example, it may name unknown nodes, or destroy too many copies of the data.
     """
@@ -173,7 +173,7 @@ def check_schedule(settings: Settings) -> None:
     budget = budget_of(settings)
     entries = fault_schedule.parse(settings.faults)
     if set(fault_schedule.families(entries)) != set(settings.nemesis):
-        raise UsageProblem(
+        raise UsageError(
             f"the schedule contains {', '.join(fault_schedule.families(entries)) or 'no faults'}: leave nemesis out, because it"
             " follows from the schedule"
         )

@@ -1,4 +1,4 @@
-"""Loads plugins: Python files or modules that add workloads, nemeses, checkers and systems (docs/extending.md).
+"""Loads plugins: Python files or modules that add workloads, nemeses, checkers and systems (docs/guides/extending.md).
 
 Only plugins that the user has named or installed are loaded. A history, schedule, capsule or settings file can never
 load code.
@@ -23,7 +23,7 @@ import msgspec
 
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.config.settings import PLUGGABLE, Settings, UsageProblem, unknown
+from sunder.harness.config.settings import PLUGGABLE, Settings, UsageError, unknown
 from sunder.harness.run import own_files
 from sunder.harness.run.plans import node_names
 from sunder.harness.systems import custom, faults, modelled
@@ -71,7 +71,7 @@ KINDS = (
         "nemesis",
         "NEMESES",
         NEMESES,
-        ("sentence", "families", "steps"),
+        ("description", "families", "steps"),
         (
             "families",
             [family for family in FAMILIES if family != "membership"],
@@ -82,14 +82,14 @@ KINDS = (
         "workload",
         "WORKLOADS",
         cast("dict[str, Any]", WORKLOADS),
-        ("sentence", "checkers", "operations", "final_f", "keys", "generator", "client"),
+        ("description", "checkers", "operations", "final_f", "keys", "generator", "client"),
         ("checkers", CHECKERS, "list the checkers that judge it"),
     ),
     Kind(
         "system",
         "SYSTEMS",
         SYSTEMS,
-        ("sentence", "packages", "workloads", "excluded_faults", "program", "guarantees", "connection"),
+        ("description", "packages", "workloads", "excluded_faults", "program", "guarantees", "connection"),
         ("workloads", WORKLOADS, "add methods such as `read` and `write` to its client"),
         classes=True,
     ),
@@ -97,7 +97,7 @@ KINDS = (
 
 
 def add(module: ModuleType) -> None:
-    """Adds everything that the module lists. Raises UsageProblem if an entry is wrong."""
+    """Adds everything that the module lists. Raises UsageError if an entry is wrong."""
     source = Path(module.__file__).name if module.__file__ else module.__name__
     things = [(kind, thing) for kind in KINDS for thing in _things(module, kind)]
     models = {name: thing for name, thing in vars(module).items() if isinstance(thing, Model)}
@@ -110,7 +110,7 @@ def add(module: ModuleType) -> None:
         faults.add(fault, source)
     if not (things or models or own_faults):
         lists = ", ".join(kind.listed for kind in KINDS)
-        raise UsageProblem(
+        raise UsageError(
             f"{source} contains no client and no extension: write a class derived from sunder.Client to test a database, or list your own "
             f"extensions in one of {lists}, such as WORKLOADS = (Mine(),)"
         )
@@ -119,9 +119,9 @@ def add(module: ModuleType) -> None:
 
 
 def add_model(name: str, model: Model, source: str) -> None:
-    """Adds a user's model under this name. Raises UsageProblem if sunder has another model with this name."""
+    """Adds a user's model under this name. Raises UsageError if sunder has another model with this name."""
     if (name in formats.MODELS or name in WORKLOADS) and name not in MODELS:
-        raise UsageProblem(f"{source}: the model {name!r} exists already: choose another name")
+        raise UsageError(f"{source}: the model {name!r} exists already: choose another name")
     MODELS[name] = model
     formats.MODELS[name] = formats.users(name)
 
@@ -132,17 +132,17 @@ def _things(module: ModuleType, kind: Kind) -> Iterable[Any]:
 
 
 def _register(kind: Kind, thing: Any, source: str) -> None:
-    """Adds an object to its registry. Raises UsageProblem if it is wrong, or if its name is already taken."""
+    """Adds an object to its registry. Raises UsageError if it is wrong, or if its name is already taken."""
     if problem := _problem(kind, thing):
         shown = getattr(thing, "__name__", type(thing).__name__)
-        raise UsageProblem(f"{source}: {kind.noun} {shown}: {problem} (see `sunder docs extending`)")
+        raise UsageError(f"{source}: {kind.noun} {shown}: {problem} (see `sunder docs extending`)")
     try:
         known = kind.registry.get(thing.name)
-    except UsageProblem:
+    except UsageError:
         # One of sunder's own databases has this name, but its driver is not installed.
         known = thing.name
     if known is not None and _origin(known) != _origin(thing):
-        raise UsageProblem(f"{source}: the {kind.noun} {thing.name!r} exists already: choose another name")
+        raise UsageError(f"{source}: the {kind.noun} {thing.name!r} exists already: choose another name")
     kind.registry[thing.name] = thing
 
 
@@ -174,7 +174,7 @@ def _origin(thing: Any) -> tuple[str, str]:
 def names(option: str, given: Any) -> Any:
     """Returns the names for an option of `sunder.run`, such as `workload`. The user can give names or objects.
 
-    Registers the objects. Raises UsageProblem if one of them is not valid.
+    Registers the objects. Raises UsageError if one of them is not valid.
     """
     if isinstance(given, str):
         return given
@@ -190,7 +190,7 @@ def names(option: str, given: Any) -> Any:
 
 
 def load(name: str) -> ModuleType:
-    """Loads a plugin from a file or module. Raises UsageProblem if it cannot be loaded."""
+    """Loads a plugin from a file or module. Raises UsageError if it cannot be loaded."""
     path = Path(name)
     if path.suffix == ".py":
         module = _run(name, lambda: _from_file(path))
@@ -209,7 +209,7 @@ def system_in(name: str) -> str:
     """Loads a plugin that describes one database, and returns the name for `--system`."""
     found = custom.systems_in(load(name))
     if len(found) != 1:
-        raise UsageProblem(
+        raise UsageError(
             f"{name} describes {len(found)} databases: write one class derived from sunder.Client"
         )
     return found[0].name
@@ -217,14 +217,14 @@ def system_in(name: str) -> str:
 
 def _from_file(path: Path) -> ModuleType:
     if not path.is_file():
-        raise UsageProblem(f"there is no plugin {path}: give a Python file, or the name of a module")
+        raise UsageError(f"there is no plugin {path}: give a Python file, or the name of a module")
     path = path.resolve()
     if str(path.parent) not in sys.path:
         sys.path.append(str(path.parent))  # the plugin may import modules from its directory
     importlib.invalidate_caches()
     found = importlib.util.find_spec(path.stem)
     if found is None or Path(found.origin or "").resolve() != path:
-        raise UsageProblem(
+        raise UsageError(
             f"{path.name} has the same name as the module {path.stem}, so Python cannot load both: rename the file, "
             f"for example to my_{path.name}"
         )
@@ -235,16 +235,16 @@ def _from_file(path: Path) -> ModuleType:
 
 
 def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
-    """Runs the plugin's code. Raises UsageProblem if the code fails."""
+    """Runs the plugin's code. Raises UsageError if the code fails."""
     try:
         return make()
-    except UsageProblem:
+    except UsageError:
         raise
     except Exception as problem:
         frames = traceback.extract_tb(problem.__traceback__)
         own = [f" (line {frame.lineno})" for frame in frames if frame.filename.endswith(name)]
         where = own[-1] if own else ""
-        raise UsageProblem(
+        raise UsageError(
             f"cannot load the plugin {name}: {type(problem).__name__}: {problem}{where}"
         ) from problem
 
@@ -254,7 +254,7 @@ def _named() -> list[str]:
 
 
 def load_all() -> None:
-    """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageProblem if one cannot be loaded."""
+    """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageError if one cannot be loaded."""
     for point in entry_points(group=ENTRY_POINTS):
         add(_run(point.value, lambda point=point: importlib.import_module(point.module)))
     for name in _named():
@@ -305,7 +305,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     opened, sent = {file for plugin in own for file in _READ.get(plugin, ())}, set[bytes]()
     if own and isinstance(system := SYSTEMS[settings.system](settings), custom.System):
         names = node_names(settings)
-        with suppress(UsageProblem), own_files.watched(opened):  # the run itself reports this problem
+        with suppress(UsageError), own_files.watched(opened):  # the run itself reports this problem
             for name in names:
                 sent.update(system.program(name, dict.fromkeys(names, "127.0.0.1")).files.values())
     missing: list[str] = []

@@ -9,7 +9,7 @@ from typing import cast
 
 import msgspec
 
-from sunder.checkers.preload import ReadBack
+from sunder.checkers.health.preload import ReadBack
 from sunder.harness.run.session import Session
 from sunder.harness.run.test import Progress
 from sunder.harness.worlds.nodes.remote import NodeProblem

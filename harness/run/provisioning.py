@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from sunder.harness.config.settings import BUILT_IN, Settings, UsageProblem
+from sunder.harness.config.settings import BUILT_IN, Settings, UsageError
 from sunder.harness.machine import scratch, screen
 from sunder.harness.run.plans import node_names, spare_names
 from sunder.harness.systems import custom
@@ -16,7 +16,7 @@ from sunder.harness.worlds.world import Support, World
 
 
 def build_world(settings: Settings, seed: int, folder: Path | None, system: System | None = None) -> World:
-    """Makes the world of a run without starting it. Raises UsageProblem if the hosts file is wrong."""
+    """Makes the world of a run without starting it. Raises UsageError if the hosts file is wrong."""
     names = (*node_names(settings), *spare_names(settings))
     system = system or SYSTEMS[settings.system](settings)
     if settings.world == "sim":
@@ -96,7 +96,7 @@ def _pods(settings: Settings, _system: System, names: tuple[str, ...], folder: P
 
 
 def must_be_possible(world: World, supports: Mapping[str, Support]) -> None:
-    """Raises UsageProblem if a fault is impossible on these machines, and NodeProblem if no machine is usable."""
+    """Raises UsageError if a fault is impossible on these machines, and NodeProblem if no machine is usable."""
     missing = {family: support.remedy for family, support in supports.items() if not support.mechanism}
     if not missing:
         return
@@ -104,7 +104,7 @@ def must_be_possible(world: World, supports: Mapping[str, Support]) -> None:
     if not world.support("kill").mechanism:  # not even `kill` works, so no node can run
         raise NodeProblem(f"{remedies}.")
     rest = ",".join(family for family in supports if family not in missing) or "none"
-    raise UsageProblem(
+    raise UsageError(
         f"{', '.join(missing)} cannot be injected in the {world.name} world here: {remedies}. "
         f"Or leave these faults out with --nemesis {rest}; `sunder doctor` checks every fault"
     )

@@ -4,7 +4,7 @@ from itertools import islice
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run.comparison import Comparison, final_keys
 from sunder.harness.run.observation import OBSERVE_EVERY_NS
 from sunder.harness.run.session import Session
@@ -125,7 +125,7 @@ async def _use_new_key(session: Session) -> str:
         invocation = recorder.invoke(client.prepare(op))
         try:
             done = await client.invoke(invocation, recorder)
-        except (NodeProblem, UsageProblem):
+        except (NodeProblem, UsageError):
             raise
         except Exception as problem:  # a bug of the workload must not end the run before the final reads
             error = f"{type(problem).__name__}: {problem} during {op.f!r} after the heal"

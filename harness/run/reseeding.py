@@ -1,8 +1,8 @@
 """Repeats a run with other seeds, to see what else could have happened.
 
 * A variant has the same operations and faults, but messages have other delays.
-* A future is the same run up to some time. From then on, another seed decides everything, including the operations and
-  faults. A bug often needs several rare events. A future that begins after one of these events needs to reach only the
+* A branch is the same run up to some time. From then on, another seed decides everything, including the operations and
+  faults. A bug often needs several rare events. A branch that begins after one of these events needs to reach only the
   remaining ones.
 """
 
@@ -29,7 +29,7 @@ def variant(schedule: Schedule, world: str, number: int) -> Schedule:
     return msgspec.structs.replace(schedule, seed=seed) if world == "sim" else schedule
 
 
-def future(settings: Settings, seconds: float, seed: int) -> Settings:
+def branch(settings: Settings, seconds: float, seed: int) -> Settings:
     """Returns the settings of a run that is the same up to this time, and then continues with another seed."""
     earlier = [part for part in settings.reseed or () if part[0] < seconds]
     return msgspec.structs.replace(settings, reseed=(*earlier, (seconds, seed)))
@@ -52,18 +52,18 @@ def seeds(
 
 class RareMoments:
     """Looks for rare moments in valid runs. A rare moment is a client operation that got an error which no earlier run
-    has shown. Tries futures that begin at the first rare moment of a run.
+    has shown. Tries branches that begin at the first rare moment of a run.
     """
 
     def __init__(self) -> None:
         self._known: set[tuple[str, str, str]] = set()
 
-    def failing_future(
+    def failing_branch(
         self, settings: Settings, outcome: Outcome, count: int, execute: Callable[[Settings], Outcome]
     ) -> tuple[Settings, Outcome] | None:
-        """Runs up to `count` futures of a run. Returns the first one that is invalid, with its settings.
+        """Runs up to `count` branches of a run. Returns the first one that is invalid, with its settings.
 
-        Returns None if no future is invalid, if the run itself is not valid or shows no new error, or if its world
+        Returns None if no branch is invalid, if the run itself is not valid or shows no new error, or if its world
         cannot repeat it.
         """
         if not count or outcome.verdict is not Valid.VALID or settings.world not in REPEATABLE:
@@ -79,7 +79,7 @@ class RareMoments:
                 new.append(seconds)
             self._known.add(kind)
         for seed in range(1, count + 1) if new else ():
-            other = future(settings, min(new), seed)
+            other = branch(settings, min(new), seed)
             found = execute(other)
             if found.verdict is Valid.INVALID:
                 return other, found

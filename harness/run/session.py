@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.harness.run import alarms, configuration, reseeding
 from sunder.harness.run.client_faults import ClientFaults
@@ -129,7 +129,7 @@ def opened(
     started: tuple[System, World] | None,
     seeds: Seeds | None,
 ) -> Session:
-    """Prepares a run without starting the nodes. Raises UsageProblem if the world cannot inject one of the faults."""
+    """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults."""
     settings, draw = test.settings, Draws(test.seed)
     promised = SYSTEMS[settings.system](settings)
     system, world = started or (promised, build_world(settings, test.seed, folder, promised))
@@ -214,7 +214,7 @@ def record(
     try:
         with system.simulating():
             world.run(live(session))
-    except UsageProblem:  # a mistake of the user, such as in a plugin, so there is no run to judge
+    except UsageError:  # a mistake of the user, such as in a plugin, so there is no run to judge
         raise
     except Exception as problem:
         is_partial = True

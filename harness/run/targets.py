@@ -3,11 +3,11 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from sunder.checkers.faults import UNAIMED
+from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.systems.probe import Probe
 from sunder.harness.worlds.world import Refused, Silence, World
 from sunder.nemeses.draw import Draw, shuffled
-from sunder.nemeses.fault import Fault, Harm, undo
+from sunder.nemeses.fault import Disruption, Fault, undo
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolved
 
@@ -52,7 +52,7 @@ class Targets:
         targets = sorted({name for name in nodes_in(fault) if is_late(name)})
         if not targets:
             return fault, ""
-        if not isinstance(fault, Harm) and (due := self._heals.get(fault)):
+        if not isinstance(fault, Disruption) and (due := self._heals.get(fault)):
             return due.pop(0), ""
         self._aimed += 1
         aims: list[str] = []
@@ -67,7 +67,7 @@ class Targets:
                 nodes |= self._chosen(target, known, nodes_in(fault))
                 aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolved(fault, nodes)
-        if isinstance(fault, Harm) and isinstance(found, Harm):
+        if isinstance(fault, Disruption) and isinstance(found, Disruption):
             self._heals.setdefault(undo(fault), []).append(undo(found))
         return found, ", ".join(aims)
 

@@ -91,7 +91,7 @@ class Outcome(Recorded, frozen=True, kw_only=True):
     """A finished run with its verdict."""
 
     verdict: Valid
-    sentence: str
+    message: str
     verdicts: list[Verdict]
     obligations: tuple[Obligation, ...] = ()
     history: History

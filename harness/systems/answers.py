@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 
 Value = int | str
 
@@ -50,7 +50,7 @@ class Siblings(NamedTuple):
     `delete` of the key gets it."""
 
 
-class WrongAnswer(UsageProblem):
+class WrongAnswer(UsageError):
     """A method returned something of the wrong type. `shown` is the answer as text."""
 
     def __init__(self, message: str, shown: str) -> None:

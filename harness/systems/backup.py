@@ -11,8 +11,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from sunder.checkers.faults import BACKUP
-from sunder.checkers.restore import Marked
+from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.health.restore import Marked
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import Node
 from sunder.harness.systems.faults import Fault

@@ -25,7 +25,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, ClassVar
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.driver import Client, Node, describe, hide_messages
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
@@ -48,7 +48,7 @@ class Processes:
         """`client` is the user's class, and `options` has the attributes that this run changes."""
         self._concurrency = concurrency
         if client.__module__ == "__main__":
-            raise UsageProblem(
+            raise UsageError(
                 "faults on clients need a client in a file of its own: move the class to client.py"
             )
         self._client = client
@@ -117,8 +117,8 @@ class Processes:
             await asyncio.sleep(0.01)
             after = self._states(numbers)
         reached = sum(after[name] == wanted for name in alive)
-        harms = isinstance(fault, PauseClients | KillClients)
-        verified = bool(reached) if harms else "paused" not in after.values()
+        disruptions = isinstance(fault, PauseClients | KillClients)
+        verified = bool(reached) if disruptions else "paused" not in after.values()
         mechanism = f"{sent.name} to the processes of clients"
         return Evidence(verified, mechanism, injected_ns, now_ns(), {**before}, {**after}, reached)
 

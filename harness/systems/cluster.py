@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import limits
 from sunder.harness.systems.driver import Client, DriverConnection, Node, has_leader
 from sunder.harness.worlds import processes
@@ -77,7 +77,7 @@ class Cluster:
         """The nodes that have not answered the current request within LATE_S, and those in `_silent`."""
         self._problems: dict[str, str] = {}
         """Maps nodes to the reason why their latest answer names no leader."""
-        self._mistake: UsageProblem | None = None
+        self._mistake: UsageError | None = None
         watched = running if has_leader(client) else ()
         self._watching = [self._loop.create_task(self._watch(name)) for name in watched]
 
@@ -158,7 +158,7 @@ class Cluster:
                         waiting.cancel()
                     rests = self.client.follow_leader == "none" and self.leader is not None
                     await asyncio.sleep(self._rest_s if rests else LOOK_S)
-        except UsageProblem as mistake:
+        except UsageError as mistake:
             self._mistake = mistake
 
     def _note(self, name: str, answer: bool | str | None) -> None:

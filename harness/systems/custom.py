@@ -1,4 +1,4 @@
-"""`sunder.System`: how to run a database of your own, and what it promises (docs/your-database.md)."""
+"""`sunder.System`: how to run a database of your own, and what it promises (docs/guides/your-database.md)."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from typing import Any, ClassVar, TypeVar, cast
 
 import msgspec
 
-from sunder.checkers.faults import BACKUP
-from sunder.checkers.formation import Formed
+from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.health.formation import Formed
+from sunder.checkers.health.restore import Marked
 from sunder.checkers.models import MODELS
-from sunder.checkers.restore import Marked
 from sunder.harness.config.options import Option, declared, option
-from sunder.harness.config.settings import Settings, UsageProblem, unknown
+from sunder.harness.config.settings import Settings, UsageError, unknown
 from sunder.harness.systems import backup, faults, guarantees, load, system
 from sunder.harness.systems.client_process import Processes
 from sunder.harness.systems.cluster import LOOK_S, Cluster
@@ -143,7 +143,7 @@ class System(system.System):
 
     name: ClassVar[str] = ""
     """The name for `--system`. By default, the name of the class in lower case."""
-    sentence: ClassVar[str] = ""
+    description: ClassVar[str] = ""
     image: ClassVar[str] = ""
     """The Docker image of a node. The image needs no shell and no tools."""
     compose: ClassVar[str] = ""
@@ -218,8 +218,8 @@ class System(system.System):
         check_attributes(cls, System)
         if "name" not in vars(cls):
             cls.name = cls.__name__.lower()
-        if "sentence" not in vars(cls):
-            cls.sentence = (cls.__doc__ or cls.__name__).strip().splitlines()[0]
+        if "description" not in vars(cls):
+            cls.description = (cls.__doc__ or cls.__name__).strip().splitlines()[0]
         has_program = cls.packages or cls.command is not System.command
         if has_program and not (cls.data or cls.image or cls.compose):
             cls.data = DIRECTORY
@@ -365,7 +365,7 @@ class System(system.System):
         return bool(self.image or self._compose or self.settings.containers or self.settings.kubernetes)
 
     def project(self) -> Project:
-        """Returns the services of the compose file, if there is one. Raises UsageProblem if the file is invalid."""
+        """Returns the services of the compose file, if there is one. Raises UsageError if the file is invalid."""
         return compose.read_project(self._compose) if self._compose else Project()
 
     @classmethod
@@ -377,7 +377,7 @@ class System(system.System):
         found = own_classes(module, Client)
         if len(found) != 1:
             count = "no class" if not found else f"{len(found)} classes"
-            raise UsageProblem(
+            raise UsageError(
                 f"{cls.__module__} has {count} derived from sunder.Client: write one, or set `client` in {cls.__name__}"
             )
         return found[0]
@@ -534,7 +534,7 @@ class System(system.System):
             environment = {"PATH": f"{place}/bin:{place}:{PATH}", **environment}
         if self.arguments:
             if not isinstance(command, str):
-                raise UsageProblem(
+                raise UsageError(
                     f"{self.name} has no single command to which `arguments` could be added: leave them out"
                 )
             command = f"{command} {self.arguments}"
@@ -592,12 +592,12 @@ class System(system.System):
     def _described(
         self, method: Callable[[Node, Sequence[Node]], _Answer], own: Node, nodes: Sequence[Node]
     ) -> _Answer:
-        """Calls a method that describes a node. If the method fails, raises UsageProblem, because users write these
+        """Calls a method that describes a node. If the method fails, raises UsageError, because users write these
         methods."""
         try:
             return method(own, nodes)
         except Exception as raised:
-            raise UsageProblem(
+            raise UsageError(
                 f"`{method.__name__.lstrip('_')}` of {self.name} failed: {describe(raised)}"
             ) from raised
 
@@ -766,18 +766,18 @@ class System(system.System):
         return await backup.restored_markers(self._cluster, [*nodes]) if self._cluster else []
 
     async def _check_releases(self, node: RunningNode) -> None:
-        """Raises UsageProblem if the folders of the releases do not contain the programs that the nodes run."""
+        """Raises UsageError if the folders of the releases do not contain the programs that the nodes run."""
         printed = (await node.remote.run("readlink /proc/[0-9]*/exe")).output.split()
         if self.release and not any(
             path.startswith(tuple(f"{tree}/" for tree in self._trees())) for path in printed
         ):
-            raise UsageProblem(
+            raise UsageError(
                 f"{self.name} runs no program from {self.release}: name the folder that contains its program"
             )
         programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
         for folder in map(Path, self.release_folders):
             if not any((folder / place / name).exists() for place in ("", "bin") for name in programs):
-                raise UsageProblem(
+                raise UsageError(
                     f"{folder} contains none of the running programs: name the folder of an unpacked release"
                 )
 
@@ -846,7 +846,7 @@ def system_of(client: type[Client], name: str = "") -> type[System]:
         try:
             [base] = systems_in(import_module(f"{SHIPPED}.{client.system}"))
         except ModuleNotFoundError as missing:
-            raise UsageProblem(
+            raise UsageError(
                 f"{client.__name__} cannot use the system {client.system!r}: {missing}"
             ) from None
     doc = client.__doc__ or module.__doc__

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, declared, option
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.answers import Siblings as Returned
 from sunder.harness.systems.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.systems.properties import Property, Violated
@@ -153,11 +153,11 @@ class Client:
             cls.definite = (cls.definite,)
         check_attributes(cls, Client)
         if not all(map(inspect.isclass, cls.definite)):
-            raise UsageProblem(
+            raise UsageError(
                 f"{cls.__name__} has definite = {cls.definite!r}, but it must list exception classes"
             )
         if cls.follow_leader not in SHARES or (cls.follow_leader != "none" and not has_leader(cls)):
-            raise UsageProblem(
+            raise UsageError(
                 f"{cls.__name__} has follow_leader = {cls.follow_leader!r}: use {', '.join(SHARES)}, and write a method `leader`"
             )
         if has_leader(cls):
@@ -194,12 +194,12 @@ attribute's default."""
 
 
 def check_attributes(cls: type, base: type) -> None:
-    """Raises UsageProblem if a user's class sets an attribute of `base` to a value of the wrong type."""
+    """Raises UsageError if a user's class sets an attribute of `base` to a value of the wrong type."""
     for name in vars(cls).keys() - {"__doc__"}:
         usual: object = inspect.getattr_static(base, name, None)
         accepted, wanted = KINDS.get(type(usual), (object, ""))
         if not isinstance(vars(cls)[name], (accepted, property)):
-            raise UsageProblem(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
+            raise UsageError(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
 
 
 class DriverConnection:
@@ -247,7 +247,7 @@ class DriverConnection:
         return chosen.name if chosen else ""
 
     async def leader(self) -> bool | str | None:
-        """Returns the answer of the client's method `leader`. Raises UsageProblem if its code is wrong."""
+        """Returns the answer of the client's method `leader`. Raises UsageError if its code is wrong."""
         try:
             return checked("leader", (), await self._ask("leader"))
         except Indefinite as problem:
@@ -257,7 +257,7 @@ class DriverConnection:
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
 
-        Raises Violated if the property does not hold, and UsageProblem if the method's code is wrong. Raises Unreadable
+        Raises Violated if the property does not hold, and UsageError if the method's code is wrong. Raises Unreadable
         if the method could not handle the node's answer.
         """
         try:
@@ -323,7 +323,7 @@ class DriverConnection:
         return None if answer is True else answer
 
     def _read_answer(self, method: str, sent: Sequence[Any], returned: Any) -> Any:
-        """Returns an answer as the history records it. Raises UsageProblem if the client's code is wrong."""
+        """Returns an answer as the history records it. Raises UsageError if the client's code is wrong."""
         try:
             answer = checked(method, sent, returned, self._workload)
         except WrongAnswer as problem:
@@ -336,7 +336,7 @@ class DriverConnection:
                 raise Indefinite(str(problem).partition(": change")[0]) from None
             return problem.shown  # no client has written this text, so the checkers will report it
         if isinstance(answer, Returned) and not self._contexts:
-            raise UsageProblem(
+            raise UsageError(
                 f"`{method}` returned siblings, but no write could replace them: write `def write(self, key, value, context)`"
             )
         if answer and answer is not True:  # empty answers and True do not prove that the method is correct
@@ -369,7 +369,7 @@ class DriverConnection:
     async def ready(self) -> str:
         """Tries to connect. Returns "" if this succeeds, otherwise the reason why it failed.
 
-        Raises UsageProblem if the client's own code is wrong, since waiting would not help.
+        Raises UsageError if the client's own code is wrong, since waiting would not help.
         """
         try:
             await self._opened()
@@ -379,7 +379,7 @@ class DriverConnection:
         return ""
 
     async def answers(self) -> bool:
-        """Returns whether the node answers a read. Raises UsageProblem if the client's own code is wrong."""
+        """Returns whether the node answers a read. Raises UsageError if the client's own code is wrong."""
         try:
             await self.get("ready")
         except (Definite, Indefinite) as problem:
@@ -388,10 +388,10 @@ class DriverConnection:
         return True
 
     def _check_code(self, method: str, problem: Exception) -> None:
-        """Raises UsageProblem if an exception shows a mistake in the client's own code."""
+        """Raises UsageError if an exception shows a mistake in the client's own code."""
         cause = problem.__cause__ or problem
         if line := _wrong_line(cause, self._kind):
-            raise UsageProblem(f"`{method}` cannot work: {describe(cause)} ({line})") from None
+            raise UsageError(f"`{method}` cannot work: {describe(cause)} ({line})") from None
 
     async def _read(self, key: str) -> Returned:
         found = await self._call("read", key)

@@ -63,7 +63,7 @@ class Dynamo(System):
         for log in ("the log is broken", "left the log in doubt", "cannot recover from the data directory")
     )
     name: ClassVar[str] = BUILT_IN
-    sentence: ClassVar[str] = "The built-in Dynamo-style store."
+    description: ClassVar[str] = "The built-in Dynamo-style store."
     packages: ClassVar[tuple[str, ...]] = ()
     workloads: ClassVar[tuple[str, ...]] = ("cart", "set", "register", "sessions", "deletes")
     excluded_faults: ClassVar[Mapping[str, str]] = {}

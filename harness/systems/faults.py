@@ -1,4 +1,4 @@
-"""`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/faults.md)."""
+"""`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import msgspec
 
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.options import Option, declared
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import Node, describe
 from sunder.harness.worlds.processes import states
@@ -76,17 +76,17 @@ CUSTOM_FAULTS: dict[str, type[Fault]] = {}
 
 
 def add(fault: type[Fault], source: str) -> None:
-    """Adds a user's fault. Raises UsageProblem if it has no `inject`, or if its name is already taken."""
+    """Adds a user's fault. Raises UsageError if it has no `inject`, or if its name is already taken."""
     own = {name for name, each in CUSTOM_FAULTS.items() if each.__module__.startswith("sunder.harness.")}
     if fault.name in (*FAMILIES, *FAULTS, *SERIES, *own):
-        raise UsageProblem(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
+        raise UsageError(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
     if fault.inject is Fault.inject:
-        raise UsageProblem(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
+        raise UsageError(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
     CUSTOM_FAULTS[fault.name] = fault
-    sentence = (fault.__doc__ or fault.name).strip().partition("\n")[0]
+    description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
     choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}
     instant = fault.heal is Fault.heal
-    FAMILY[fault.name] = custom.family(fault.name, sentence, choices, fault.affects, instant=instant)
+    FAMILY[fault.name] = custom.family(fault.name, description, choices, fault.affects, instant=instant)
 
 
 def command_that_heals(name: str, node: Node) -> str | None:

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
-from sunder.checkers.formation import Formed
+from sunder.checkers.health.formation import Formed
 from sunder.checkers.models import MODELS
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems import connections
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import DriverConnection, describe
@@ -50,7 +50,7 @@ UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
 
 OUTCOMES = ("saw", "missed", "standby")
 
-HOPELESS = (*MISTAKES, UsageProblem)
+HOPELESS = (*MISTAKES, UsageError)
 """Exceptions after which a client will not write a marker at the next attempt either."""
 
 
@@ -80,7 +80,7 @@ class Formation:
         try:
             async with asyncio.timeout(self.system.restart_seconds):
                 formed = bool(await self.cluster.call(self.system.formed))
-        except UsageProblem:
+        except UsageError:
             raise
         except Exception as raised:  # an exception means that the cluster has not formed yet
             self.problem = f"; `formed` raised {describe(raised)}"

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from sunder.checkers.faults import BACKUP
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
     HAVE_CONSISTENCY,
@@ -17,9 +16,10 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
+from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
-from sunder.checkers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
-from sunder.checkers.transactions.levels import LEVELS
+from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.config.problems import duration_seconds
 from sunder.harness.systems.driver import takes_context
 from sunder.harness.systems.properties import properties_of
@@ -40,7 +40,7 @@ ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "lineariza
 """The levels of registers that always hold a single value."""
 
 REGISTER_LEVELS = ("no-lost-writes", "converges", "eventual", *SESSION_KINDS, "session", *ONE_VALUE)
-"""What a register can promise (docs/your-database.md)."""
+"""What a register can promise (docs/guides/your-database.md)."""
 
 SYNONYMS = {
     "convergence": "converges",
@@ -67,7 +67,7 @@ def of(system: System) -> dict[str, Any]:
     found |= _convergence(system, promised=system.replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
     for name, each in properties_of(system.client_type()).items():
-        kinds.setdefault(each.kind, {})[name] = each.sentence
+        kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
     if workload.name in MODELS:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem, unknown
+from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.systems.driver import METHODS, Client, describe
 from sunder.history.generator import MS, SECOND, Ask, Context, Generator, Pending, chosen, draws, sequence
 from sunder.workloads.workload import Options, Workload
@@ -36,7 +36,7 @@ def shaped(
 ) -> Generator:
     """Returns the generator of a workload, with the operations that the client's `load` asks for.
 
-    `faults` returns the families of the active faults. Raises UsageProblem if `load` asks for an unknown operation.
+    `faults` returns the families of the active faults. Raises UsageError if `load` asks for an unknown operation.
     """
     generator, load = workload.generator(options), client.load
     if load is None:
@@ -56,14 +56,14 @@ def shaped(
             if isinstance(found, dict):
                 found = _drawn(cast("dict[str, int]", found), ctx.draw("load", number))
         except Exception as problem:
-            raise UsageProblem(f"`load` cannot work: {describe(problem)}") from problem
+            raise UsageError(f"`load` cannot work: {describe(problem)}") from problem
         if found is None:
             return Pending(ctx.time + REST_NS, steady=True)
         if isinstance(found, str):
             return named(found)
         operation = list(cast("tuple[Any, ...]", found)) if isinstance(found, tuple) else []
         if len(operation) not in (2, 3):
-            raise UsageProblem(
+            raise UsageError(
                 f"`load` returned {found!r}, but should return the name of an operation, a dict with shares such as "
                 '{"read": 3, "write": 1}, an operation such as ("write", "k1", 5), or None to wait'
             )

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sunder.checkers.models import MODELS
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.driver import DriverConnection
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
@@ -115,7 +115,7 @@ class Marker:
             )
         try:
             return await self._connections[node].perform(f, self.key, value)
-        except UsageProblem as mistake:  # the workload reports it, with one of its own keys
+        except UsageError as mistake:  # the workload reports it, with one of its own keys
             raise Indefinite(str(mistake)) from mistake
 
 

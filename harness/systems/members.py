@@ -9,7 +9,7 @@ from functools import partial
 from shlex import quote
 from typing import Any, Literal
 
-from sunder.checkers.faults import UNCONFIRMED
+from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import Node, describe
 from sunder.harness.worlds.nodes.node import RunningNode

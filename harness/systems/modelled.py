@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.driver import Client
 from sunder.harness.systems.properties import MARK
 from sunder.history.generator import Ask, Context
@@ -16,7 +16,7 @@ from sunder.workloads.workload import Options
 def workload(name: str, client: type[Client]) -> PassThrough:
     """Returns a workload that calls all operations of the client.
 
-    Each public method of the client is an operation. It must take a key, and may also take a value. Raises UsageProblem
+    Each public method of the client is an operation. It must take a key, and may also take a value. Raises UsageError
     for any other arguments.
     """
     values: dict[str, Any] = {}
@@ -25,12 +25,12 @@ def workload(name: str, client: type[Client]) -> PassThrough:
             continue
         arguments = len(inspect.signature(method).parameters) - 1
         if arguments not in (1, 2):
-            raise UsageProblem(
+            raise UsageError(
                 f"`{f}` takes {arguments} arguments: for the model {name}, it must take a key, and perhaps a value"
             )
         values[f] = Any if arguments == 2 else None
     if None not in values.values():
-        raise UsageProblem(
+        raise UsageError(
             f"{client.__name__} has no operation that reads: for the model {name}, add a method that takes only a key"
         )
 
@@ -40,7 +40,7 @@ def workload(name: str, client: type[Client]) -> PassThrough:
 
     return PassThrough(
         name=name,
-        sentence=f"The operations of {client.__name__} in random order. Finds results that the model {name} does not allow.",
+        description=f"The operations of {client.__name__} in random order. Finds results that the model {name} does not allow.",
         checkers=("linearizability", "availability", "logs"),
         values=values,
         final_f=next(f for f, kind in values.items() if kind is None),

@@ -1,4 +1,4 @@
-"""`sunder.always` and `sunder.sometimes`: properties of the database that users define (docs/properties.md)."""
+"""`sunder.always` and `sunder.sometimes`: properties of the database that users define (docs/guides/properties.md)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.harness.config.problems import UsageProblem
+from sunder.harness.config.problems import UsageError
 
 MARK = "_sunder_property"
 
@@ -21,12 +21,12 @@ class Property(msgspec.Struct, frozen=True):
     """A property that sunder checks during a run. `kind` is `always`, `grows` or `sometimes`."""
 
     kind: str
-    sentence: str
+    description: str
 
     def read(self, name: str, answer: Any) -> Any:
         """Returns what the user's method said, as the history records it. Returns None if it said nothing.
 
-        Raises Violated if the property does not hold, and UsageProblem for an answer of a wrong type.
+        Raises Violated if the property does not hold, and UsageError for an answer of a wrong type.
         """
         if answer is False and self.kind == "always":
             raise Violated
@@ -42,7 +42,7 @@ class Property(msgspec.Struct, frozen=True):
                 return answer
             case _:
                 wanted = "a number" if self.kind == "grows" else "True, False or a dict of facts"
-                raise UsageProblem(f"`{name}` returned {answer!r}, but it must return {wanted}")
+                raise UsageError(f"`{name}` returned {answer!r}, but it must return {wanted}")
 
 
 def always(method: Callable[..., Any] | None = None, *, grows: bool = False) -> Any:

@@ -114,7 +114,7 @@ def constant_options() -> dict[str, Option]:
     """Returns an option for each constant of the store. On real nodes, only constants in `Config` can be set."""
     return {
         c.name: Option(
-            sentence="",
+            description="",
             name=c.name,
             field=c.name,
             form=form_of(int),

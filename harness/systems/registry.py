@@ -10,7 +10,7 @@ from importlib.resources import files
 from typing import Any
 
 from sunder.harness.config.options import Option
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems import backup, faults, pod_faults
 from sunder.harness.systems.custom import SHIPPED, systems_in
 from sunder.harness.systems.dynamo import Dynamo
@@ -20,7 +20,7 @@ from sunder.workloads import WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 
 
-class MissingDriver(UsageProblem):
+class MissingDriver(UsageError):
     """A database cannot be used, because its Python driver is not installed. The message says how to install it."""
 
 
@@ -41,10 +41,10 @@ class Systems(UserDict[str, type[System]]):
                 ) from None
         return self.data[key]
 
-    def sentence(self, name: str) -> str:
+    def description(self, name: str) -> str:
         """Describes a system without importing its driver."""
         if self.data[name] is not System:
-            return self.data[name].sentence
+            return self.data[name].description
         source = (files(SHIPPED) / f"{name}.py").read_text("utf-8")
         return (ast.get_docstring(ast.parse(source)) or name).partition("\n")[0]
 

@@ -8,9 +8,9 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 import msgspec
 
-from sunder.checkers.formation import Formed
 from sunder.checkers.guarantees import ExpectedExit
-from sunder.checkers.restore import Marked
+from sunder.checkers.health.formation import Formed
+from sunder.checkers.health.restore import Marked
 from sunder.harness.config.options import Option, options_of
 from sunder.harness.config.settings import Settings
 from sunder.harness.systems.probe import Probe
@@ -41,7 +41,7 @@ class System(Protocol):
     """
 
     name: ClassVar[str]
-    sentence: ClassVar[str]
+    description: ClassVar[str]
     """Describes the system in `sunder run --list` and the docs."""
     packages: ClassVar[tuple[str, ...]]
     """Debian packages that the system's nodes need besides Python."""
@@ -119,7 +119,7 @@ class System(Protocol):
         return nullcontext()
 
     def guarantees(self) -> dict[str, Any]:
-        """Returns what the system promises. Checkers judge only these promises (docs/checkers.md)."""
+        """Returns what the system promises. Checkers judge only these promises (docs/reference/checkers.md)."""
         ...
 
     def connection(self, transport: Transport, node: str) -> Connection | Operations:

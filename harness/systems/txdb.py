@@ -65,7 +65,7 @@ class Txdb(System):
 
     logs_only_bugs = True
     name: ClassVar[str] = "txdb"
-    sentence: ClassVar[str] = (
+    description: ClassVar[str] = (
         "A small transactional database with a choice of isolation levels; runs in the simulator."
     )
     packages: ClassVar[tuple[str, ...]] = ()

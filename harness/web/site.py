@@ -22,7 +22,7 @@ import msgspec
 
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.config import earlier
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.machine import screen
 from sunder.harness.report import lists, results
@@ -232,12 +232,12 @@ def read(root: Path, path: str) -> dict[str, Any]:
     row: dict[str, Any] = {"id": path, "href": quote(f"{path}/"), "run": path, "started": started}
     try:
         saved = results.read_run(folder)
-    except UsageProblem as problem:
+    except UsageError as problem:
         return row | {"verdict": BROKEN, "result": str(problem)}
     found = saved.results
     row |= {
         "verdict": found.verdict if found else UNFINISHED,
-        "result": found.sentence.removeprefix(f"{found.verdict}: ") if found else NO_VERDICT,
+        "result": found.message.removeprefix(f"{found.verdict}: ") if found else NO_VERDICT,
         "seconds": saved.environment.get("duration_seconds"),
         "revision": saved.environment.get("revision"),
         "fingerprint": found.fingerprints if found else None,

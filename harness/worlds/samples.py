@@ -5,7 +5,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.worlds.world import Unsupported, World
 from sunder.history import limits
 from sunder.history.journal import UNDECODABLE
@@ -76,11 +76,11 @@ class Writer:
 
 
 def read_samples(path: Path) -> list[Sample]:
-    """Returns the samples in a file. Ignores an incomplete last line. Raises UsageProblem if the file is damaged."""
+    """Returns the samples in a file. Ignores an incomplete last line. Raises UsageError if the file is damaged."""
     complete, _, _ = limits.stored(path).rpartition(b"\n")
     try:
         return msgspec.json.Decoder(Sample).decode_lines(complete)
     except UNDECODABLE as problem:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} is damaged ({problem}): use an undamaged copy, or delete the file"
         ) from None

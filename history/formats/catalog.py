@@ -94,7 +94,7 @@ def load_histories(
         for rest, what in _rests(body):
             with contextlib.suppress(Malformed):
                 found = read(rest)
-                return [msgspec.structs.replace(f, sentence=f"{f.sentence}; {what}") for f in found]
+                return [msgspec.structs.replace(f, message=f"{f.message}; {what}") for f in found]
         raise
 
 
@@ -180,9 +180,7 @@ def parse_histories(
             understood(events, known, model=model, initial=initial)
             for events in (read if isinstance(read, list) else [read])
         ]
-        return [
-            msgspec.structs.replace(found, sentence=limits.printable(found.sentence)) for found in several
-        ]
+        return [msgspec.structs.replace(found, message=limits.printable(found.message)) for found in several]
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.
         raise Malformed(limits.short(limits.printable(str(problem)))) from None

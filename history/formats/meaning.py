@@ -52,7 +52,7 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     model: str
     """The name of the model in MODELS, or "" if no checker supports the operations."""
     judged_by: tuple[str, ...]
-    sentence: str
+    message: str
     """Tells the user how the file was interpreted, or why no checker can judge it."""
     part: str = ""
     """The name of this history, if the file contains several."""
@@ -93,7 +93,7 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
         what = f"read as {format.called} " + (
             f"of {name}" if name else "without successful client operations"
         )
-        return Reading(history=history, format=format.name, model="", judged_by=(), sentence=what, part=part)
+        return Reading(history=history, format=format.name, model="", judged_by=(), message=what, part=part)
     chosen = MODELS[name]
     for row in events.clients():
         if chosen.operations and events.f[row] not in chosen.operations:
@@ -212,7 +212,7 @@ def with_terms(
             format=format.name,
             model=chosen.name,
             judged_by=tuple(header.guarantees),
-            sentence=f"read as {format.called} of {chosen.called}{f' of {keys} keys' if keys > 1 else ''}{tail}{why}",
+            message=f"read as {format.called} of {chosen.called}{f' of {keys} keys' if keys > 1 else ''}{tail}{why}",
             part=part,
             other=other,
             doubt=doubt or ("no client wrote, so the watches were not judged" if unjudged else ""),

@@ -19,7 +19,7 @@ sys.path[:0] = [str(Path(__file__).parents[1]), str(Path(__file__).parents[2])]
 
 from large import journal  # noqa: E402 # found by the path above
 
-from sunder.checkers.linearizability import Linearizability  # noqa: E402 # found by the path above
+from sunder.checkers.registers.linearizability import Linearizability  # noqa: E402 # found by the path above
 from sunder.checkers.verdict import Valid  # noqa: E402 # found by the path above
 from sunder.history import compiled  # noqa: E402 # found by the path above
 from sunder.history import journal as files  # noqa: E402 # found by the path above

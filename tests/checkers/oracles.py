@@ -34,7 +34,7 @@ def options(history: History, checker: str) -> dict[str, Any]:
     return promised if isinstance(promised, dict) else {}
 
 
-# Supersession.
+# The version graph.
 
 
 def _keys(history: History) -> list[Any]:
@@ -714,12 +714,16 @@ def _fault_stands(history: History, at: int) -> bool:
     done = [o for o in history.nemesis if o.type == "ok" and o.complete is not None]
     heals = [o for o in done if o.invoke.meta.get("heal")]
     crashes = ("kill", "stop", "power", "wipe", "rollback", "rot", "fsync")
-    for harm in done:
-        if harm.invoke.meta.get("heal") or harm.complete is None or harm.complete.index > at:
+    for disruption in done:
+        if (
+            disruption.invoke.meta.get("heal")
+            or disruption.complete is None
+            or disruption.complete.index > at
+        ):
             continue
-        family = str(harm.invoke.meta.get("family"))
+        family = str(disruption.invoke.meta.get("family"))
         if family in crashes or not any(
-            harm.index < o.index < at and o.invoke.meta.get("family") == family for o in heals
+            disruption.index < o.index < at and o.invoke.meta.get("family") == family for o in heals
         ):
             return True
     return False
@@ -731,40 +735,42 @@ def faults(history: History) -> Expected:
     """
     families = history.header.families
     asked = [o for o in history.nemesis if o.invoke.meta.get("family") in families]
-    harms = [o for o in asked if not o.invoke.meta.get("heal") and o.parent is None]
+    disruptions = [o for o in asked if not o.invoke.meta.get("heal") and o.parent is None]
     left_out = any(e.process == NEMESIS and e.f == LEFT_OUT for e in history.events)
     if not families or any(
-        not any(o.invoke.meta["family"] == f and _bit(history, o) for o in harms) for f in families
+        not any(o.invoke.meta["family"] == f and _bit(history, o) for o in disruptions) for f in families
     ):
         return NOTHING_KNOWN
     by_hand = bool(history.header.config.get("faults"))
-    idle = [o for o in harms if not _bit(history, o) and not _stood(history, o)]
+    idle = [o for o in disruptions if not _bit(history, o) and not _stood(history, o)]
     return _expected(set(), by_hand and (left_out or bool(idle)))
 
 
-def _stood(history: History, harm: Operation) -> bool:
+def _stood(history: History, disruption: Operation) -> bool:
     """Whether an earlier partition had already cut the same links."""
     cuts = [o for o in history.nemesis if o.f in ("partition", "heal-partition") and o.type == "ok"]
-    before = [o for o in cuts if o.index < harm.index]
-    if harm.f != "partition" or harm not in cuts or not before or before[-1].f != "partition":
+    before = [o for o in cuts if o.index < disruption.index]
+    if disruption.f != "partition" or disruption not in cuts or not before or before[-1].f != "partition":
         return False
-    first, second = (cast("dict[str, Any]", o.invoke.value or {}).get("blocked") for o in (before[-1], harm))
+    first, second = (
+        cast("dict[str, Any]", o.invoke.value or {}).get("blocked") for o in (before[-1], disruption)
+    )
     return first is not None and bool(first == second)
 
 
-def _bit(history: History, harm: Operation) -> bool:
-    told = harm.value if harm.type == "ok" else None
+def _bit(history: History, disruption: Operation) -> bool:
+    told = disruption.value if disruption.type == "ok" else None
     if not isinstance(told, dict) or told.get("verified") is not True:  # pyright: ignore[reportUnknownMemberType]  whatever a world answered
         return False
     looks = [
         o.value
         for o in history.observed("cluster-state")
-        if o.meta.get("when") == "after" and o.meta.get("fault") == harm.index
+        if o.meta.get("when") == "after" and o.meta.get("fault") == disruption.index
     ]
-    if harm.f != "partition" or not looks or isinstance(looks[-1].get("lost"), int):
+    if disruption.f != "partition" or not looks or isinstance(looks[-1].get("lost"), int):
         return True
     silent = [*looks[-1].get("lost", []), *looks[-1].get("unseen", [])]
-    return all(f"{a}>{b}" in silent for a, b in harm.invoke.value.get("blocked", []))
+    return all(f"{a}>{b}" in silent for a, b in disruption.invoke.value.get("blocked", []))
 
 
 # Linearizability: tries every order.

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers.availability import Availability
+from sunder.checkers.health.availability import Availability
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op

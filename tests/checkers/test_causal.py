@@ -8,7 +8,7 @@ from causal_histories import REPLICAS
 from hypothesis import HealthCheck, assume, given, settings
 from test_oracles import many
 
-from sunder.checkers.causal import Causal
+from sunder.checkers.registers.causal import Causal
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Undecidable, Valid
 from sunder.history.history import History, Operation
@@ -111,7 +111,7 @@ def test_the_witness_of_a_missing_cause_shows_how_the_reader_knew_of_it() -> Non
         ["causal"],
     )
     [found] = verdict.anomalies
-    assert found.sentence == (
+    assert found.message == (
         "violation of causality (causal-read): no order of T1, T2, T3, T4 and T5 is possible: T1 wrote 1 to question, and T2 read it; "
         "T2 came before T3 in the same session; T3 wrote 2 to answer, and T4 read it; T4 came before T5 in the same session; "
         "T5 read question but did not see 1, which T1 wrote"

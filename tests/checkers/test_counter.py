@@ -6,7 +6,7 @@ import tracemalloc
 
 import pytest
 
-from sunder.checkers.counter import SPAN_MAX, SUMS_MAX, Counter
+from sunder.checkers.collections.counter import SPAN_MAX, SUMS_MAX, Counter
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.history import History
 from sunder.history.op import Header, Op

@@ -90,7 +90,7 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
 def test_the_text_of_an_earlier_process_does_not_explain_an_exit() -> None:
     history = run([ended(2.5), ended(4.5)], [logged(2.4, "no space left", "expected")], FILLED, FULL)
     [crash] = verdicts(history)[0].anomalies
-    assert "n1 exited at 4.500 s" in crash.sentence
+    assert "n1 exited at 4.500 s" in crash.message
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_a_program_may_exit_until_the_cluster_has_formed_but_a_race_still_counts
     early = [ended(-2, cause=STARTING_CLUSTER)]
     assert [v.valid for v in verdicts(run(early, [logged(-2, "panic: no peer")]))] == [Valid.VALID] * 2
     [race] = verdicts(run(early, [logged(-2, "WARNING: DATA RACE", "race")]))[1].anomalies
-    assert race.sentence == "Data race: n1 logged before the run: WARNING: DATA RACE"
+    assert race.message == "Data race: n1 logged before the run: WARNING: DATA RACE"
 
 
 def test_a_node_that_hangs_and_a_log_that_could_not_be_read_are_open() -> None:
@@ -154,7 +154,7 @@ def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> 
     other_bug = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Add")])
     assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/db",)
     assert fingerprints(other_bug) == ("logs/crash/ring.Add/db",)
-    assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).sentence
+    assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).message
 
 
 def test_the_headline_of_the_report_names_the_panic_and_its_frame() -> None:

@@ -105,9 +105,9 @@ def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
     asyncio.run(read_twice())
     history: History = read_journal(journal.bytes())
     [phantom] = [each for each in check_all(history, [checker])[0].anomalies if each.kind == "phantom"]
-    assert "xe9 \\x1b[2J and more" in phantom.sentence
-    assert phantom.sentence.isprintable()
-    assert len(phantom.sentence) < 1_100
+    assert "xe9 \\x1b[2J and more" in phantom.message
+    assert phantom.message.isprintable()
+    assert len(phantom.message) < 1_100
 
 
 def test_a_write_that_an_older_one_has_beaten_names_a_wrong_clock() -> None:

@@ -107,7 +107,7 @@ def test_ids_can_be_any_scalar_and_sentences_stay_short(id: Any) -> None:
     assert kept["linearizability"].valid is Valid.VALID
     lost = judged([*put(0, id), *put(1, "other"), *final(["other"])])["lost_writes"]
     assert [a.kind for a in lost.anomalies] == ["clobbered"]
-    assert all(len(text) < 1_000 for a in lost.anomalies for text in (a.sentence, *a.why, lost.reason))
+    assert all(len(text) < 1_000 for a in lost.anomalies for text in (a.message, *a.why, lost.reason))
 
 
 def test_invalid_ids_in_contexts_are_ignored() -> None:
@@ -209,7 +209,7 @@ def test_sunder_check_judges_a_large_history(
     found = msgspec.json.decode(line)
     results = found["results"]
     assert code == 2, found[
-        "sentence"
+        "message"
     ]  # convergence and durability need observations of single nodes, and there are none
     assert results["lost_writes"]["valid"] == results["siblings"]["valid"] == "valid"
     assert results["availability"]["evidence"]["final_keys"] == keys

@@ -7,12 +7,12 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from sunder.checkers.faults import HEAL_OF, Faults
+from sunder.checkers.health.faults import HEAL_OF, Faults
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 from sunder.history.text import parse
-from sunder.nemeses.fault import Harm, tag_of
+from sunder.nemeses.fault import Disruption, tag_of
 
 Step = tuple[str, Any, Any]
 """The name of a fault or of an observation, its description, and its evidence."""
@@ -51,7 +51,7 @@ HEALED = did("heal-partition", fired=9)
 
 def test_the_checker_knows_the_heal_of_every_fault() -> None:
     instant = ("reset-connections", "kill-clients")
-    assert {tag_of(f): tag_of(f.heal) for f in get_args(Harm) if tag_of(f) not in instant} == HEAL_OF
+    assert {tag_of(f): tag_of(f.heal) for f in get_args(Disruption) if tag_of(f) not in instant} == HEAL_OF
 
 
 def test_a_partition_must_stop_packets_of_the_database() -> None:

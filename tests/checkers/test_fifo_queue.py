@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from sunder.checkers import models
-from sunder.checkers.queue import Queue
+from sunder.checkers.collections.queue import Queue
 from sunder.checkers.search import search
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History

@@ -13,11 +13,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.checkers import necessity
-from sunder.checkers.explanation import witness_lines
+from sunder.checkers.isolation_levels import LEVELS, Guarantee, forbidden
 from sunder.checkers.registry import CHECKERS, run_checker
-from sunder.checkers.transactions.levels import LEVELS, Guarantee, forbidden
 from sunder.checkers.verdict import Valid
+from sunder.checkers.witness import minimal_witness
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.op import Header
 from sunder.history.text import parse
 
@@ -47,7 +47,7 @@ def test_a_golden_history_gets_the_verdict_in_its_name(file: Path) -> None:
     assert verdict.checker == file.parent.name
     assert verdict.valid is VERDICTS[file.stem.partition("-")[0]], verdict
     assert verdict.judged is (verdict.checker not in NEVER_JUDGED)
-    [examined] = necessity.minimise_witnesses(history, [verdict], [CHECKERS[file.parent.name]()])
+    [examined] = minimal_witness.minimise_witnesses(history, [verdict], [CHECKERS[file.parent.name]()])
     assert [[a.kind, a.key, list(a.witness)] for a in examined.anomalies] == expected.get("anomalies", [])
     assert file.parent.name == "counter" or not [a.unproven for a in examined.anomalies if a.unproven]
     assert {name: verdict.evidence[name] for name in expected.get("evidence", {})} == expected.get(
@@ -90,4 +90,4 @@ def test_every_anomaly_and_isolation_level_of_transactions_has_golden_histories(
 def test_copies_without_a_guarantee_are_not_called_guaranteed(guarantees: dict[str, Any], basis: str) -> None:
     text = (GOLDEN / "durability/bad-the-put-asked-for-more.txt").read_text()
     [anomaly] = CHECKERS["durability"]().check(parse(text, Header(guarantees=guarantees))).anomalies
-    assert basis in anomaly.sentence
+    assert basis in anomaly.message

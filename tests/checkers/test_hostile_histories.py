@@ -120,7 +120,7 @@ WRITTEN = """
 
 
 @pytest.mark.parametrize(
-    ("event", "sentence"),
+    ("event", "message"),
     [
         ("1 invoke put [1,2] key=x", "event 4 (1 invoke put): value: Expected bool | int | float | str | null, got array"),
         ("1 invoke put 2 key=x context=1", "event 4 (1 invoke put): meta.context: Expected array | null, got int"),
@@ -136,10 +136,10 @@ WRITTEN = """
         ),
     ],
 )  # fmt: skip
-def test_an_error_names_the_invalid_event(event: str, sentence: str) -> None:
+def test_an_error_names_the_invalid_event(event: str, message: str) -> None:
     with pytest.raises(Malformed) as problem:
         check_all(parse(WRITTEN + event))
-    assert str(problem.value) == f"{sentence}; correct the history"
+    assert str(problem.value) == f"{message}; correct the history"
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import isolation_oracle as oracle
 import pytest
 import random_transactions
 
+from sunder.checkers.isolation_levels import LEVELS, forbidden, ruled_out
 from sunder.checkers.registry import run_checker
 from sunder.checkers.transactions import cycles
 from sunder.checkers.transactions.dependencies import (
@@ -20,7 +21,6 @@ from sunder.checkers.transactions.dependencies import (
     realtime_order,
 )
 from sunder.checkers.transactions.explanation import circular
-from sunder.checkers.transactions.levels import LEVELS, forbidden, ruled_out
 from sunder.checkers.transactions.transaction import Status, Step, Transaction
 from sunder.checkers.verdict import Valid
 from sunder.history.history import NEVER
@@ -240,7 +240,7 @@ def test_an_unknown_order_of_appends_is_explained_in_both_directions() -> None:
     found = [transaction(line) for line in text.split(" | ")]
     inference = Inference(found)
     [cycle] = [c for c in cycles.cycles(inference.graph, {}, inference.committed) if c.opposite]
-    assert circular(cycle, found).sentence.endswith(
+    assert circular(cycle, found).message.endswith(
         "the opposite order also leads to a contradiction: suppose that T2 appended to y before T1 did; "
         "T1 read y but did not see 2, which T2 appended"
     )

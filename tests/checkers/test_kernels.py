@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from large import journal
 
-from sunder.checkers.kernels.ids import by_key
+from sunder.checkers.kernels import by_key
 from sunder.checkers.transactions import arbitration
 from sunder.checkers.transactions.constraints import Uses
 from sunder.checkers.transactions.isolation import Transactions

@@ -4,12 +4,13 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers import lost_writes, siblings
-from sunder.checkers.lost_writes import LostWrites
-from sunder.checkers.resurrection import Resurrection
-from sunder.checkers.set_full import SetFull
-from sunder.checkers.siblings import Siblings
-from sunder.checkers.supersession import Graph, Reply
+from sunder.checkers.collections.set_full import SetFull
+from sunder.checkers.dynamo import siblings
+from sunder.checkers.dynamo.siblings import Siblings
+from sunder.checkers.registers import lost_writes
+from sunder.checkers.registers.lost_writes import LostWrites
+from sunder.checkers.registers.resurrection import Resurrection
+from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op

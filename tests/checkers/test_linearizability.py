@@ -11,11 +11,11 @@ from tiny_histories import single_value_histories
 
 from sunder.checkers import search as search_module
 from sunder.checkers.guarantees import RegisterGuarantee
-from sunder.checkers.linearizability import Linearizability
-from sunder.checkers.registers import Register, register
+from sunder.checkers.registers.linearizability import Linearizability
+from sunder.checkers.registers.model import Register, register
 from sunder.checkers.search import search
 from sunder.checkers.verdict import OPERATIONS_MAX, Valid
-from sunder.harness.judging.allowance import Allowance
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -86,7 +86,7 @@ def test_a_stale_read_is_proved_by_the_writes_before_it() -> None:
         1 ok     get [2] key=x
     """)
     [stale] = Linearizability().check(history).anomalies
-    assert set(stale.witness) == {0, 2, 4}, stale.sentence
+    assert set(stale.witness) == {0, 2, 4}, stale.message
 
 
 def test_a_correct_final_read_is_not_blamed_for_an_earlier_stale_read() -> None:
@@ -101,7 +101,7 @@ def test_a_correct_final_read_is_not_blamed_for_an_earlier_stale_read() -> None:
         reader ok     get [2] key=x
     """)
     [stale] = Linearizability().check(history).anomalies
-    assert stale.sentence.startswith("Stale read: get of x (event 4) returned 1")
+    assert stale.message.startswith("Stale read: get of x (event 4) returned 1")
 
 
 def register_of(events: list[Op]) -> Register:
@@ -132,7 +132,7 @@ def test_a_search_that_reaches_its_limit_names_the_option_that_raises_it(
     assert verdict.reason == (
         "key x: the search for an order reached its limit of 1,000 states; to search longer, run `sunder check` with a higher --time"
     )
-    with Allowance(seconds=60_000).history():
+    with ResourceLimits(seconds=60_000).history():
         assert Linearizability().check(history).valid is Valid.VALID
 
 
@@ -152,7 +152,7 @@ def test_a_contradiction_between_many_operations_has_a_small_witness() -> None:
     verdict = Linearizability().check(History(Header(), events))
     [stale] = verdict.anomalies
     assert [i - 6_000 for i in stale.witness] == [0, 1, 3, 5, 7]
-    assert stale.sentence == (
+    assert stale.message == (
         "Not linearizable: no order of the operations on x explains the get that returned nothing (event 6007) "
         "together with 3 other operations"
     )
@@ -162,14 +162,14 @@ def test_a_contradiction_between_many_operations_has_a_small_witness() -> None:
 @given(single_value_histories())
 def test_the_operations_of_a_witness_have_no_valid_order_on_their_own(history: History) -> None:
     for anomaly in Linearizability().check(history).anomalies:
-        beside = re.search(r"together with (\d+) other operations", anomaly.sentence)
+        beside = re.search(r"together with (\d+) other operations", anomaly.message)
         if beside and int(beside[1]) >= OPERATIONS_MAX:
             continue  # the sentence counts more operations than a witness can contain
         if anomaly.kind == "stale-read":
             # The sentence may be about all writes of the register, but the witness contains only some of them. So add
             # them all.
             others = set[int]()
-            if "although" in anomaly.sentence:
+            if "although" in anomaly.message:
                 others = {o.index for o in history.client if o.f in ("put", "delete", "cas")}
             assert oracles.linearizability(_only(history, {*anomaly.witness} | others)).found
 
@@ -188,9 +188,9 @@ def test_systems_without_the_guarantee_are_judged_only_on_request() -> None:
     """
     built_in = parse(text, Header(workload="register", guarantees={"availability": True}))
     assert "linearizability" not in [v.checker for v in judge(built_in).checks]
-    assert judge(built_in, ["linearizability"]).sentence.startswith("invalid: linearizability: ")
+    assert judge(built_in, ["linearizability"]).message.startswith("invalid: linearizability: ")
     promised = parse(text, Header(workload="register", guarantees={"linearizability": True}))
-    assert judge(promised).sentence == (
+    assert judge(promised).message == (
         "invalid: linearizability: Stale read: get of x (event 2) returned no value, "
         "although the put of 1 (event 0) had completed and no later operation deleted it"
     )

@@ -7,7 +7,7 @@ from itertools import combinations, pairwise, permutations
 
 import pytest
 
-from sunder.checkers.lock import Lock
+from sunder.checkers.registers.lock import Lock
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op

@@ -1,8 +1,8 @@
 """The measurements in verdicts, such as the staleness of reads."""
 
-from sunder.checkers.availability import Availability
-from sunder.checkers.set_full import SetFull
-from sunder.checkers.siblings import Siblings
+from sunder.checkers.collections.set_full import SetFull
+from sunder.checkers.dynamo.siblings import Siblings
+from sunder.checkers.health.availability import Availability
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op

@@ -4,17 +4,18 @@ from typing import Any
 
 import networkx
 import pytest
-from examples import FEW, MANY
 from hypothesis import HealthCheck, given, settings
 from smallest import told
 from test_oracles import PROOFS
 from tiny_histories import Tiny
 
-from sunder.checkers import necessity, registry
-from sunder.checkers.necessity import LARGE_MAX, Examination, reports_anomaly
+from examples import FEW, MANY
+from sunder.checkers import registry
 from sunder.checkers.registry import CHECKERS, check_all
-from sunder.checkers.subhistory import Cut, Source
 from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Checker, Edge
+from sunder.checkers.witness import minimal_witness
+from sunder.checkers.witness.minimal_witness import LARGE_MAX, Examination, reports_anomaly
+from sunder.checkers.witness.subhistory import Cut, Source
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -71,7 +72,7 @@ def test_operations_in_the_sentence_stay_in_the_witness() -> None:
     [anomaly] = verdict.anomalies
     assert (
         "although the cas that replaced 1 by 2 (event 4) had completed and no later operation wrote 1 again"
-        in anomaly.sentence
+        in anomaly.message
     )
     assert (anomaly.witness, anomaly.context) == ((4, 6), ())
 
@@ -122,7 +123,7 @@ def graph_of(source: Source) -> Any:
     operations = [o for o in source.history.operations if o.process != "nemesis"]
     whole = networkx.MultiDiGraph()
     whole.add_nodes_from(o.index for o in operations)
-    for edge in necessity.relations(source, operations):
+    for edge in minimal_witness.relations(source, operations):
         whole.add_edge(edge.source, edge.destination, key=edge.name)
     return whole
 
@@ -183,7 +184,7 @@ def test_values_replaced_by_a_removed_write_stay_replaced() -> None:
         1 ok     get [3] key=x
         """
     )
-    lost = Anomaly(kind="vanished", key="x", sentence="", witness=(0, 4, 6))
+    lost = Anomaly(kind="vanished", key="x", message="", witness=(0, 4, 6))
     cut = Cut(Source(history), "lost_writes", lost)
     [first, third, read] = cut.only([0, 4, 6]).operations
     assert (first.invoke.value, third.invoke.meta["context"], read.value) == (1, [1], [3])
@@ -228,7 +229,7 @@ def test_a_delete_outside_of_the_witness_still_explains_a_missing_value() -> Non
         1 ok     get [] key=x
         """
     )
-    cut = Cut(Source(history), "lost_writes", Anomaly(kind="vanished", key="x", sentence="", witness=(0, 4)))
+    cut = Cut(Source(history), "lost_writes", Anomaly(kind="vanished", key="x", message="", witness=(0, 4)))
     assert not CHECKERS["lost_writes"]().check(cut.only([0, 4])).anomalies
 
 
@@ -244,7 +245,7 @@ def test_a_write_outside_of_the_witness_still_explains_a_register() -> None:
         """
     )
     cut = Cut(
-        Source(history), "linearizability", Anomaly(kind="stale-read", key="x", sentence="", witness=(0, 4))
+        Source(history), "linearizability", Anomaly(kind="stale-read", key="x", message="", witness=(0, 4))
     )
     assert not CHECKERS["linearizability"]().check(cut.only([0, 4])).anomalies
 
@@ -252,7 +253,7 @@ def test_a_write_outside_of_the_witness_still_explains_a_register() -> None:
 def test_an_insufficient_witness_is_marked_as_unproven() -> None:
     history = parse("0 invoke get key=x\n0 ok get [] key=x", Header(guarantees={"lost_writes": "causal"}))
     checker = CHECKERS["lost_writes"]()
-    told = Anomaly(kind="vanished", key="x", sentence="it is lost", witness=(0,), why=("a read",))
+    told = Anomaly(kind="vanished", key="x", message="it is lost", witness=(0,), why=("a read",))
     found = Examination(Source(history), checker).of(told)
     assert found.unproven == "these operations prove the anomaly only together with the rest of the history"
     assert (found.witness, found.without) == (told.witness, ())
@@ -261,8 +262,8 @@ def test_an_insufficient_witness_is_marked_as_unproven() -> None:
 def test_a_failed_examination_does_not_change_the_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
     history = parse("0 invoke get key=x\n0 ok get [7] key=x", Header(guarantees={"lost_writes": "causal"}))
     checker = CHECKERS["lost_writes"]()
-    monkeypatch.setattr(necessity, "reports_anomaly", lambda *_: 1 / 0)  # pyright: ignore[reportUnknownLambdaType]
-    [verdict] = necessity.minimise_witnesses(history, [checker.check(history)], [checker])
+    monkeypatch.setattr(minimal_witness, "reports_anomaly", lambda *_: 1 / 0)  # pyright: ignore[reportUnknownLambdaType]
+    [verdict] = minimal_witness.minimise_witnesses(history, [checker.check(history)], [checker])
     assert verdict.anomalies[0].kind == "phantom"
     assert (
         verdict.anomalies[0].unproven
@@ -273,7 +274,7 @@ def test_a_failed_examination_does_not_change_the_verdict(monkeypatch: pytest.Mo
 def test_measurements_are_not_examined() -> None:
     history = parse("0 invoke get key=x\n0 ok get [7] key=x")
     checker = CHECKERS["lost_writes"]()
-    [verdict] = necessity.minimise_witnesses(history, [checker.check(history)], [checker])
+    [verdict] = minimal_witness.minimise_witnesses(history, [checker.check(history)], [checker])
     assert not verdict.judged
     assert verdict.anomalies[0].without == ()
 

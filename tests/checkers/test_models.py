@@ -15,14 +15,14 @@ import pytest
 
 import sunder
 from sunder.checkers import models
-from sunder.checkers.explanation import witness_lines
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import OverBudget, Valid
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header, Op
 from sunder.history.text import parse
 
-PAGE = Path(__file__).parents[2] / "docs/models.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/models.md"
 
 
 def stack(items: list[int], f: str, value: Any) -> Any:
@@ -160,7 +160,7 @@ def test_only_an_answered_push_must_be_seen(outcome: str, valid: bool) -> None:
 def test_an_anomaly_shows_the_correct_result_and_the_states() -> None:
     result = sunder.check(parse(TEXT.replace("{0}", "ok")), model=sunder.Model([], stack))
     [anomaly] = result.anomalies
-    assert anomaly.sentence == "Not linearizable: pop on x (event 4) returned 1, but only 2 was possible"
+    assert anomaly.message == "Not linearizable: pop on x (event 4) returned 1, but only 2 was possible"
     assert dict(zip(anomaly.witness, anomaly.why, strict=True)) == {
         2: "the state is then [1, 2]",
         4: "returned 1 instead of 2",
@@ -277,7 +277,7 @@ def test_the_time_limit_is_no_mistake_of_the_model(monkeypatch: pytest.MonkeyPat
 def test_a_wrong_model_is_explained(step: Any, said: str) -> None:
     result = sunder.check(parse(TEXT.replace("{0}", "ok")), model=sunder.Model([], step))
     assert result.verdict is Valid.UNKNOWN
-    assert f"the model model is wrong: {said}" in result.sentence
+    assert f"the model model is wrong: {said}" in result.message
 
 
 def blocks(language: str) -> Iterator[str]:
@@ -292,7 +292,7 @@ def test_the_example_in_the_documentation_works() -> None:
     events = [json.loads(line) for line in next(blocks("json")).splitlines()]
     result = sunder.check(events, model=names["buffer"])
     assert result.verdict is Valid.INVALID
-    assert result.anomalies[0].sentence.replace("on model", "on buffer") in PAGE.read_text()
+    assert result.anomalies[0].message.replace("on model", "on buffer") in PAGE.read_text()
     events[-1]["value"] = 1
     assert sunder.check(events, model=names["buffer"]).verdict is Valid.VALID
 
@@ -327,4 +327,4 @@ def test_the_model_may_reject_an_operation_that_failed() -> None:
     ]
     result = sunder.check(events, model=sunder.Model(10, withdraw))
     assert result.verdict is Valid.UNKNOWN
-    assert "nothing was tested" in result.sentence
+    assert "nothing was tested" in result.message

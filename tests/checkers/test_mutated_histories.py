@@ -54,7 +54,7 @@ def kinds(name: str, mutation: Mutation, seed: int) -> int:
         found = [a for a in verdict.anomalies if a.kind in mutation.kind.split() and a.key == case.key]
         assert found, (name, case.key, case.id, verdict)
         if case.id is not None:
-            assert any(str(case.id) in a.sentence for a in found), (name, case.key, case.id, found)
+            assert any(str(case.id) in a.message for a in found), (name, case.key, case.id, found)
         if mutation.alone:
             assert len(verdict.anomalies) == len(found) == 1, (name, case.key, case.id, verdict)
     return len(tried)

@@ -10,13 +10,13 @@ from typing import Any
 import msgspec
 import pytest
 from causal_histories import COUNTERS, REPLICAS
-from examples import FEW, MANY
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from smallest import told
 from test_oracles import many
 from tiny_histories import ELEMENTS, REGISTERS, SINGLE_VALUES, Tiny
 
+from examples import FEW, MANY
 from sunder.checkers import registry
 from sunder.checkers.verdict import ANOMALIES_MAX
 from sunder.history.history import History

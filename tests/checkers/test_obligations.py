@@ -21,7 +21,7 @@ NODES = ["node:n1", "node:n2"]
 
 
 def crash(node: str) -> Anomaly:
-    return Anomaly(kind="crash", sentence=f"{node} crashed", obligation=f"node:{node}")
+    return Anomaly(kind="crash", message=f"{node} crashed", obligation=f"node:{node}")
 
 
 def statuses(result: sunder.Result) -> dict[str, str]:
@@ -30,35 +30,35 @@ def statuses(result: sunder.Result) -> dict[str, str]:
 
 def test_an_obligation_without_a_checker_is_open() -> None:
     decision = decide(["orders", "cart"], [conclude(EMPTY, "cart")])
-    assert decision.sentence == "unknown: orders: the checker orders is not loaded: add --plugin FILE"
+    assert decision.message == "unknown: orders: the checker orders is not loaded: add --plugin FILE"
 
 
 def test_an_obligation_that_its_checker_forgets_is_open() -> None:
     decision = decide(NODES, [conclude(EMPTY, "crashes", proofs=[met("node:n1", "it ran")])])
-    assert decision.sentence == "unknown: node:n2: the checker crashes found no evidence for it"
+    assert decision.message == "unknown: node:n2: the checker crashes found no evidence for it"
 
 
 def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
     proofs = [met("node:n1", "it ran"), met("node:n2", "it ran")]
     many = conclude(EMPTY, "crashes", [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
-    assert decide(NODES, [many], {"node:n1": "known"}).sentence == "invalid: crashes: n2 crashed"
+    assert decide(NODES, [many], {"node:n1": "known"}).message == "invalid: crashes: n2 crashed"
     doubtful = conclude(
         EMPTY, "crashes", [], "nobody looked", proofs=[unmet("node:n1", "it hung"), proofs[1]]
     )
-    assert decide(NODES, [doubtful], {"node:n1": "known"}).sentence == "unknown: node:n2: nobody looked"
+    assert decide(NODES, [doubtful], {"node:n1": "known"}).message == "unknown: node:n2: nobody looked"
 
 
 def test_a_waived_obligation_says_what_it_would_have_been() -> None:
     found = conclude(EMPTY, "crashes", [crash("n1")], proofs=[met("node:n2", "it ran")])
     decision = decide(NODES, [found], {"node:n1": "known"})
-    assert decision.sentence == "valid: all checks passed (crashes), but the user has waived node:n1"
+    assert decision.message == "valid: all checks passed (crashes), but the user has waived node:n1"
     assert decision.obligations[0].text == "known; it would be broken: n1 crashed"
     assert not decision.checks[0].fails
 
 
 def test_a_run_in_which_everything_is_waived_proves_nothing() -> None:
     decision = decide(NODES, [conclude(EMPTY, "crashes")], {"node": "known"})
-    assert decision.sentence == "unknown: nothing was judged"
+    assert decision.message == "unknown: nothing was judged"
 
 
 def test_an_error_of_sunder_excuses_an_exit_but_no_stack_trace() -> None:
@@ -71,9 +71,9 @@ def test_an_error_of_sunder_excuses_an_exit_but_no_stack_trace() -> None:
 
 
 def test_a_crash_leads_the_headline() -> None:
-    lost = conclude(EMPTY, "lost_writes", [Anomaly(kind="lost", sentence="Lost write")])
+    lost = conclude(EMPTY, "lost_writes", [Anomaly(kind="lost", message="Lost write")])
     decision = decide(["lost_writes", "node:n1"], [lost, conclude(EMPTY, "crashes", [crash("n1")])])
-    assert decision.sentence == "invalid: crashes: n1 crashed; also invalid: lost_writes"
+    assert decision.message == "invalid: crashes: n1 crashed; also invalid: lost_writes"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_a_crash_leads_the_headline() -> None:
 )
 def test_a_fault_that_was_not_healed_excuses_only_what_needs_the_heal(checker: str, verdict: Valid) -> None:
     stuck = conclude(EMPTY, "faults", proofs=[unmet("heal:partition", "n1>n2 is still cut")])
-    broken = Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind="x", sentence="Wrong"),))
+    broken = Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind="x", message="Wrong"),))
     assert decide([checker, "heal:partition"], [broken, stuck]).verdict is verdict
 
 
@@ -124,7 +124,7 @@ def test_check_gives_a_saved_run_the_verdict_of_the_run(tmp_path: Path, options:
     ran = json.loads(command(too_short.split())[1])
     checked = json.loads(command(["check", "--json", ran["path"]])[1])
     assert ran["verdict"] == verdict
-    assert (checked["sentence"], checked["obligations"]) == (ran["sentence"], ran["obligations"])
+    assert (checked["message"], checked["obligations"]) == (ran["message"], ran["obligations"])
 
 
 def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_a_night_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_waiver_with_an_unknown_name_is_refused() -> None:
-    with pytest.raises(sunder.UsageProblem, match="did you mean 'fault'"):
+    with pytest.raises(sunder.UsageError, match="did you mean 'fault'"):
         sunder.run(waive="faults")
 
 
@@ -160,7 +160,7 @@ def of_run(*operations: str, **guarantees: object) -> str:
     """Returns the sentence about a run on real nodes. The last two operations come after the heal."""
     lines = ["nemesis info phase safety", *operations[:-2], "nemesis info phase heal", *operations[-2:]]
     header = Header(system="mine", world="docker", guarantees={"availability": True, **guarantees})
-    return sunder.check(parse("\n".join(lines), header)).sentence
+    return sunder.check(parse("\n".join(lines), header)).message
 
 
 PUT = "0 invoke put 1 key=x node=n1 context=[]\n0 ok put 1 key=x node=n1"

@@ -11,13 +11,12 @@ from typing import Any, NamedTuple
 import oracles
 import pytest
 from causal_histories import COUNTERS, LOGS
-from examples import FEW, MANY
 from hypothesis import HealthCheck, given, settings
 from oracles import Expected
 from smallest import told
 from tiny_histories import ELEMENTS, FAULTS, REGISTERS, SINGLE_VALUES, Tiny
 
-from sunder.checkers.explanation import witness_lines
+from examples import FEW, MANY
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import (
     ANOMALIES_MAX,
@@ -28,6 +27,7 @@ from sunder.checkers.verdict import (
     Verdict,
     conclude,
 )
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.history import History
 
 DRAWN = 600
@@ -54,7 +54,7 @@ def cart(verdict: Verdict, history: History, expected: Expected) -> None:
 
 def counter(verdict: Verdict, history: History, expected: Expected) -> None:
     reads = {
-        int(event) for a in verdict.anomalies for event in re.findall(r"\(event (\d+)\) returned", a.sentence)
+        int(event) for a in verdict.anomalies for event in re.findall(r"\(event (\d+)\) returned", a.message)
     }
     assert reads == {event for _, _, event in expected.found}
 

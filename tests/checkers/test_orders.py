@@ -164,7 +164,7 @@ def drawn(kind: Kind, random: Random, size: int = 7) -> list[Op]:
     """Operations that will take effect after their client has given up."""
     process = {thread: thread for thread in range(3)}
     begun = 0
-    harm = random.random() < 0.7
+    disruption = random.random() < 0.7
 
     def take_effect(asked: Op) -> Any:
         state, answer = random.choice(kind.step(states[-1], asked.f, asked.value)[:3])
@@ -182,7 +182,7 @@ def drawn(kind: Kind, random: Random, size: int = 7) -> list[Op]:
                 continue
             del running[thread]
             answer = answers.pop(thread, None)
-            if harm and outcome == "ok" and asked.f not in WRITES and random.random() < 0.3:
+            if disruption and outcome == "ok" and asked.f not in WRITES and random.random() < 0.3:
                 earlier = random.choice(kind.step(random.choice(states), asked.f, asked.value)[:3])[1]
                 answer = kind.wrong(random, answer) if kind.wrong else earlier
             events.append(asked.completed(outcome, answer))

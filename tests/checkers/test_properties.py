@@ -18,7 +18,7 @@ def test_a_contradiction_between_long_facts_shows_only_what_differs() -> None:
     promised = {"properties": {"always": {"past": "The past never changes"}}}
     verdict = run_checker("properties", parse(HISTORY, Header(guarantees=promised)))
     [found] = verdict.anomalies
-    assert found.sentence == (
+    assert found.message == (
         "Broken promise: The past never changes. For 7, n1 said {'b': 2}, but n2 said {'b': 3, 'c': 4}"
     )
 

@@ -2,12 +2,12 @@
 
 import oracles
 import pytest
-from examples import MANY
 from hypothesis import given, settings
 from register_histories import register_model_histories
 from test_oracles import agree, many
 
-from sunder.checkers.linearizability import Linearizability
+from examples import MANY
+from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -52,7 +52,7 @@ def test_an_initial_value_does_not_come_back_without_a_write() -> None:
         """,
         initial=0,
     )
-    assert verdict.anomalies[0].sentence == (
+    assert verdict.anomalies[0].message == (
         "Stale read: get of x (event 2) returned 0, although the put of 1 (event 0) had completed and no later operation wrote 0"
     )
 
@@ -83,7 +83,7 @@ def test_a_failed_compare_and_set_counts_only_if_the_options_say_so() -> None:
     verdict = judged(text, failed_cas="observes")
     [wrong] = verdict.anomalies
     assert wrong.witness == (0, 2)
-    assert "cas that did not find 1 (event 2)" in wrong.sentence
+    assert "cas that did not find 1 (event 2)" in wrong.message
 
 
 def test_all_reads_see_appends_in_one_order() -> None:

@@ -12,7 +12,8 @@ import pytest
 import random_transactions
 from test_isolation import anomalies, compare
 
-from sunder.checkers.transactions import levels, registers
+from sunder.checkers import isolation_levels as levels
+from sunder.checkers.transactions import registers
 from sunder.checkers.transactions.transaction import Transaction
 
 State = dict[str, Any]

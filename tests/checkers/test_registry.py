@@ -145,7 +145,7 @@ def test_a_checker_named_twice_runs_once() -> None:
 
 
 def test_an_unknown_checker_is_rejected_with_the_nearest_name() -> None:
-    with pytest.raises(sunder.UsageProblem, match="'lost_write': did you mean 'lost_writes'"):
+    with pytest.raises(sunder.UsageError, match="'lost_write': did you mean 'lost_writes'"):
         sunder.check(parse(LOST), checkers=["lost_write"])
 
 

@@ -3,14 +3,14 @@ again."""
 
 import oracles
 import pytest
-from examples import MANY
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from register_histories import overlapping_histories, register_model_histories
 from test_oracles import agree, many
 from test_register_models import judged
 
-from sunder.checkers.linearizability import Linearizability
+from examples import MANY
+from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.verdict import OPERATIONS_MAX, Valid
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -80,7 +80,7 @@ def test_an_overwritten_value_is_not_regular() -> None:
     )
     [stale] = verdict.anomalies
     assert stale.witness == (0, 2, 4)
-    assert stale.sentence == (
+    assert stale.message == (
         "Stale read: get of x (event 4) returned 1, although the put of 2 (event 2) had completed and no later operation wrote 1 again"
     )
     assert stale.why == (
@@ -106,7 +106,7 @@ def test_two_writes_seen_in_opposite_orders_are_not_regular() -> None:
     )
     [crossed] = verdict.anomalies
     assert crossed.witness == (0, 1, 4, 5)
-    assert crossed.sentence == (
+    assert crossed.message == (
         "Not regular: no order of the operations on x explains the get that returned 2 (event 5) "
         "together with the get that returned 1 (event 4)"
     )

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers import sessions
-from sunder.checkers.sessions import Sessions
+from sunder.checkers.registers import sessions
+from sunder.checkers.registers.sessions import Sessions
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op

@@ -5,13 +5,13 @@ from typing import Any
 import oracles
 import pytest
 from causal_histories import REPLICAS
-from examples import FEW, MANY
 from hypothesis import given, reject, settings
 from test_oracles import many
 from tiny_histories import REGISTERS, Tiny
 
-from sunder.checkers.staleness import Staleness
-from sunder.checkers.supersession import ReusedId
+from examples import FEW, MANY
+from sunder.checkers.registers.staleness import Staleness
+from sunder.checkers.registers.version_graph import ReusedId
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op

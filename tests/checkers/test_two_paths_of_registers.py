@@ -1,14 +1,14 @@
 """Plain code and kernels give equal verdicts for registers."""
 
 import pytest
-from examples import MANY
 from hypothesis import given, settings
 from large import journal
 from register_histories import several_registers
 from tiny_histories import single_value_histories
 from two_paths import kernels_judge_every_history
 
-from sunder.checkers.linearizability import Linearizability
+from examples import MANY
+from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history import journal as files

@@ -1,12 +1,12 @@
 """Plain code and kernels give equal verdicts for sets."""
 
 import pytest
-from examples import MANY
 from hypothesis import HealthCheck, given, settings
 from tiny_histories import element_histories
 from two_paths import agree
 
-from sunder.checkers.set_full import SetFull
+from examples import MANY
+from sunder.checkers.collections.set_full import SetFull
 from sunder.history.history import History
 
 some = settings(max_examples=200, deadline=None, suppress_health_check=list(HealthCheck))

@@ -9,9 +9,10 @@ import random_transactions
 import transaction_runs
 from two_paths import kernels_judge_every_history
 
+from sunder.checkers import isolation_levels as levels
+from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.registry import run_checker
-from sunder.checkers.transactions import arbitration, levels
-from sunder.checkers.transactions.levels import LEVELS
+from sunder.checkers.transactions import arbitration
 from sunder.checkers.transactions.selection import select
 from sunder.checkers.verdict import Valid
 from sunder.history.history import NEVER, History

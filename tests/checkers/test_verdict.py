@@ -11,7 +11,7 @@ HISTORY = History(Header(guarantees={"set_full": True}), [])
 
 
 def example(kind: str) -> Anomaly:
-    return Anomaly(kind=kind, sentence=f"an example of {kind}")
+    return Anomaly(kind=kind, message=f"an example of {kind}")
 
 
 def test_many_anomalies_of_one_kind_hide_no_other_kind() -> None:

@@ -8,8 +8,8 @@ from random import Random
 from typing import Any
 
 import sunder
+from sunder.checkers.registers.watch import Watch
 from sunder.checkers.verdict import Valid
-from sunder.checkers.watch import Watch
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Op
 
@@ -117,7 +117,7 @@ def changes(*positions: tuple[int, str, int], **more: Any) -> list[dict[str, Any
 def test_a_watch_without_a_key_delivers_the_changes_of_all_keys() -> None:
     assert sunder.check(changes((1, "x", 7), (2, "y", 8), (3, "x", 9))).verdict is Valid.VALID
     found = sunder.check(changes((1, "x", 7), (3, "x", 9)))
-    assert found.sentence == "invalid: watch: 8 was written to y and acknowledged, but no watch delivered it"
+    assert found.message == "invalid: watch: 8 was written to y and acknowledged, but no watch delivered it"
 
 
 def test_a_watch_of_one_key_delivers_no_changes_of_other_keys() -> None:
@@ -128,7 +128,7 @@ def test_a_watch_of_one_key_delivers_no_changes_of_other_keys() -> None:
 
 def test_a_write_makes_only_one_change() -> None:
     found = sunder.check(changes((1, "x", 7), (2, "y", 8), (3, "x", 9), (4, "x", 9)))
-    assert found.sentence == "invalid: watch: 9 was written to x once, but has 2 positions"
+    assert found.message == "invalid: watch: 9 was written to x once, but has 2 positions"
 
 
 def test_each_key_may_have_its_own_positions() -> None:

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from sunder.checkers.explanation import EDGE_MEANING, witness_lines
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import CONTEXT_MAX, OPERATIONS_MAX, Anomaly, Edge, anomaly
+from sunder.checkers.witness.explanation import EDGE_MEANING, witness_lines
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -33,7 +33,7 @@ def judged(history: History, checker: str) -> Anomaly:
 def test_a_witness_is_shown_in_order_with_explanations() -> None:
     found = judged(ROLLED_BACK, "lost_writes")
     assert (
-        found.sentence
+        found.message
         == "Lost write: `put 2` to x (event 2) was acknowledged, but the older value 1, which it had replaced, is back"
     )
     assert witness_lines(found, ROLLED_BACK) == [
@@ -56,14 +56,14 @@ def test_a_witness_is_shown_in_order_with_explanations() -> None:
 
 def test_values_that_the_store_keeps_side_by_side_are_shown_as_such() -> None:
     history = parse("0 invoke put 1 key=x context=[]\n0 ok put 1 key=x returned=[1,2]")
-    [told] = witness_lines(Anomaly(kind="a", key="x", sentence="s", witness=(0,)), history)
+    [told] = witness_lines(Anomaly(kind="a", key="x", message="s", witness=(0,)), history)
     assert told.endswith("put 1 to x -> ok, key now holds 1, 2 side by side")
 
 
 def test_every_kind_of_edge_is_explained_once() -> None:
     history = parse("\n".join(f"{i} invoke get key=x\n{i} ok get [] key=x" for i in range(3)))
     found = Anomaly(
-        kind="a", sentence="s", witness=(0, 2, 4), edges=(Edge(0, 2, "session"), Edge(0, 4, "session"))
+        kind="a", message="s", witness=(0, 2, 4), edges=(Edge(0, 2, "session"), Edge(0, 4, "session"))
     )
     told = [line for line in witness_lines(found, history) if "-session->" in line]
     assert [EDGE_MEANING["session"] in line for line in told] == [True, False]

@@ -1,4 +1,4 @@
-"""Lists the tests that show the effect of each fault. Run as a program, it writes docs/conformance.md."""
+"""Lists the tests that show the effect of each fault. Run as a program, it writes docs/reference/conformance.md."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sunder.harness.config.settings import World
 from sunder.nemeses.fault import FAMILIES, FAMILY_OF, Fault
 
 HERE = Path(__file__).parent
-PAGE = HERE.parents[1] / "docs" / "conformance.md"
+PAGE = HERE.parents[1] / "docs" / "reference" / "conformance.md"
 
 TESTED = tuple(world for world in get_args(World) if world not in ("vm", "kubernetes"))
 """The worlds in which the tests run. The others inject faults with the same code as `docker`."""
@@ -37,7 +37,7 @@ class Scene(NamedTuple):
     proves: tuple[str, ...]
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         return self.name.removeprefix("test_").replace("_", " ")
 
 
@@ -71,7 +71,7 @@ def page() -> str:
     told = scenes()
     rows = [
         f"| {FAMILY_OF[tag]} | `{tag}` | {' | '.join('yes' for _ in TESTED)} | "
-        + "<br>".join(f"{scene.sentence} (`{scene.file}`)" for scene in told if tag in scene.proves)
+        + "<br>".join(f"{scene.message} (`{scene.file}`)" for scene in told if tag in scene.proves)
         + " |"
         for tag in tags()
     ]

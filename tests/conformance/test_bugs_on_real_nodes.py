@@ -34,7 +34,7 @@ def check_is_found(name: str, **settings: Any) -> None:
     told: list[str] = []
     with closing(run_cells([Cell(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
         for result in results:
-            told.append(result.answer.sentence)
+            told.append(result.answer.message)
             assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
             if result.verdict is Valid.INVALID:
                 seen = {fingerprint.split("/")[0] for fingerprint in result.answer.fingerprints}
@@ -71,11 +71,11 @@ def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
     (result,) = run_cells([Cell(resolve({"world": "docker", "seed": 1, **settings}))], 1)
-    assert result.verdict is Valid.VALID, result.answer.sentence
+    assert result.verdict is Valid.VALID, result.answer.message
 
 
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
     said = {"world": "ssh", "hosts": str(lent.written()), "combination": "register", "time": "20s", "seed": 1}
     ended = runner.run(resolve({**said, "nemesis": "partition,kill,pause"}), folder=tmp_path)
-    assert ended.verdict is Valid.VALID, ended.sentence
+    assert ended.verdict is Valid.VALID, ended.message
     assert (tmp_path / "nodes" / "n1.log").read_text()

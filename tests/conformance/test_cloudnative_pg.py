@@ -1,4 +1,4 @@
-"""The operator CloudNativePG 1.25.1 loses commits when the machine of the primary is cut off (docs/cloudnative-pg.md).
+"""The operator CloudNativePG 1.25.1 loses commits when the machine of the primary is cut off (docs/guides/cloudnative-pg.md).
 
 `pytest -n 0 -m nightly tests/conformance/test_cloudnative_pg.py` starts a cluster, and then runs the commands of the page. The first
 build of the operator takes up to 25 minutes. SUNDER_KUBERNETES names a folder that keeps the cluster and the programs.
@@ -18,8 +18,8 @@ from commands import ROOT, environment
 
 from sunder.harness.machine import exits
 
-PAGE = (ROOT / "docs/cloudnative-pg.md").read_text("utf-8")
-EXAMPLE = ROOT / "docs/examples/cloudnative-pg"
+PAGE = (ROOT / "docs/guides/cloudnative-pg.md").read_text("utf-8")
+EXAMPLE = ROOT / "examples/cloudnative-pg"
 
 
 def commands(start: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Every fault has a test that shows its effect, and docs/conformance.md lists them."""
+"""Every fault has a test that shows its effect, and docs/reference/conformance.md lists them."""
 
 from __future__ import annotations
 

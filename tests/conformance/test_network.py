@@ -104,10 +104,10 @@ async def test_a_slow_link_delays_only_one_direction(c: Cluster) -> None:
 @everywhere
 async def test_each_kind_of_impairment_is_verified_and_the_store_works(c: Cluster, fault: Impair) -> None:
     assert await bulk_ms(c, "n1") < 400
-    harm = await c.world.inject(fault)
-    assert harm.verified, harm
+    disruption = await c.world.inject(fault)
+    assert disruption.verified, disruption
     hurt = {f"{a}>{b}" for a, b in fault.links}
-    assert hurt >= set(harm.after) - {"packets"}
+    assert hurt >= set(disruption.after) - {"packets"}
 
     async def seen() -> bool:
         """Whether the fault affects requests or appears in `cluster_state`. This does not rely on the fault's own

@@ -8,9 +8,9 @@ import pytest
 from containers import node_image
 from ssh_hosts import Hosts
 
-from sunder.checkers.explanation import witness_lines
-from sunder.checkers.faults import evidence
+from sunder.checkers.health.faults import evidence
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.run.test import Outcome
@@ -44,7 +44,7 @@ def of(outcome: Outcome, checker: str) -> Verdict:
 
 def test_etcd_is_linearizable_under_partitions_kills_and_pauses() -> None:
     ended = outcome("etcd", "set", faults=ONE_AT_A_TIME, time="20s")
-    assert ended.verdict is Valid.VALID, ended.sentence
+    assert ended.verdict is Valid.VALID, ended.message
     assert of(ended, "set_full").valid is Valid.VALID
     # The run must contain successful and failed operations, and faults with an effect.
     judged = of(ended, "linearizability")
@@ -63,21 +63,21 @@ CLIENTS = [
 def test_etcd_over_ssh_is_linearizable_too(lent: Hosts) -> None:
     hosts, faults = str(lent.written()), [*ONE_AT_A_TIME[:2], *CLIENTS]
     ended = outcome("etcd", "register", faults=faults, time="20s", world="ssh", hosts=hosts)
-    assert ended.verdict is Valid.VALID, ended.sentence
+    assert ended.verdict is Valid.VALID, ended.message
     injected = [event for event in ended.history.nemesis if event.type == "ok"]
     assert all(evidence(event)["verified"] for event in injected), injected
 
 
 def test_redis_loses_acknowledged_elements_under_partitions() -> None:
     ended = outcome("redis", "set", faults=PRIMARY_ALONE)
-    assert ended.verdict is Valid.INVALID, ended.sentence
+    assert ended.verdict is Valid.INVALID, ended.message
     lost = of(ended, "set_full")
     assert lost.evidence["kinds"].keys() == {"lost"}
-    assert "is missing from the last read" in lost.anomalies[0].sentence
+    assert "is missing from the last read" in lost.anomalies[0].message
     stale = of(ended, "linearizability").anomalies[0]
     assert all(witness_lines(stale, ended.history))
 
 
 def test_redis_is_valid_without_faults() -> None:
     ended = outcome("redis", "register", nemesis="none", time="3s")
-    assert ended.verdict is Valid.VALID, ended.sentence
+    assert ended.verdict is Valid.VALID, ended.message

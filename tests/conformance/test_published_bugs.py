@@ -1,4 +1,4 @@
-"""The commands of docs/bugs.md find published bugs in real releases, and are valid where the bug is fixed or avoided.
+"""The commands of docs/guides/bugs.md find published bugs in real releases, and are valid where the bug is fixed or avoided.
 
 `SUNDER_RELEASES=FOLDER pytest -n 0 -m systems tests/conformance/test_published_bugs.py` runs them. FOLDER contains the
 releases under the names that the page uses.
@@ -18,8 +18,8 @@ from containers import node_image
 
 from sunder.harness.machine import exits
 
-PAGE = ROOT / "docs/bugs.md"
-EXAMPLES = ROOT / "docs/examples/bugs"
+PAGE = ROOT / "docs/guides/bugs.md"
+EXAMPLES = ROOT / "examples/bugs"
 ROWS = [
     line.strip("| ").split(" | ")
     for line in PAGE.read_text("utf-8").splitlines()
@@ -51,7 +51,7 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
     releases = Path(os.environ.get("SUNDER_RELEASES", "."))
     for name in re.findall(r"release=([\w.-]+)", command):
         if not (releases / name).is_dir():
-            pytest.skip(f"{releases} has no {name}: see docs/bugs.md, and set SUNDER_RELEASES")
+            pytest.skip(f"{releases} has no {name}: see docs/guides/bugs.md, and set SUNDER_RELEASES")
         (tmp_path / name).symlink_to((releases / name).resolve())
     for file in EXAMPLES.iterdir():
         (tmp_path / file.name).symlink_to(file)

@@ -75,7 +75,7 @@ def claims() -> list[Any]:
             forms = [mark.args for mark in function.pytestmark if mark.name == "parametrize"]
             for values in product(*(values for _, values in forms)):
                 chosen = {name: value for (name, _), value in zip(forms, values, strict=True)}
-                told = ", ".join([scene.sentence, *(str(getattr(value, "kind", value)) for value in values)])
+                told = ", ".join([scene.message, *(str(getattr(value, "kind", value)) for value in values)])
                 found += [
                     pytest.param(function, chosen, tag, id=f"{tag} in {told}")
                     for tag in dict.fromkeys(scene.proves)

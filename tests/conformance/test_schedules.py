@@ -16,7 +16,7 @@ from sunder.harness.run.test import Outcome
 from sunder.history.history import Operation
 
 WORLDS = ["sim", pytest.param("docker", marks=pytest.mark.docker)]
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 
 def execute(world: str, folder: Path, **more: Any) -> Outcome:
@@ -38,12 +38,12 @@ def test_all_faults_of_the_documented_schedule_have_an_effect(world: str, tmp_pa
     assert found is not None
     # Each restart waits for its node, so on a busy machine the last stop comes some seconds late.
     outcome = execute(world, tmp_path, faults=found[1], workload="cart", time="18s")
-    assert outcome.verdict is Valid.VALID, outcome.sentence
-    harms = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
-    assert [o.f for o in harms] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
-    assert all(evidence(o)["verified"] for o in harms)
+    assert outcome.verdict is Valid.VALID, outcome.message
+    disruptions = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
+    assert [o.f for o in disruptions] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
+    assert all(evidence(o)["verified"] for o in disruptions)
     homes = next(o.value for o in outcome.history.observed("homes") if o.type == "ok")
-    assert set(harms[2].invoke.value["nodes"]) == set(homes["cart0"])
+    assert set(disruptions[2].invoke.value["nodes"]) == set(homes["cart0"])
 
 
 QUIESCED = """
@@ -56,7 +56,7 @@ QUIESCED = """
 @pytest.mark.parametrize("world", WORLDS)
 def test_a_second_node_is_destroyed_only_after_the_replicas_agree(world: str, tmp_path: Path) -> None:
     outcome = execute(world, tmp_path, faults=QUIESCED, options={"anti_entropy_interval": "500ms"})
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+    assert outcome.verdict is Valid.VALID, outcome.message
     first, second = (o for o in outcome.history.nemesis if o.f == "wipe")
     (quiesce,) = (o for o in outcome.history.nemesis if o.f == "quiesce")
     assert evidence(quiesce)["verified"]

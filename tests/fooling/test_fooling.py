@@ -70,13 +70,13 @@ def run(row: Row, folder: Path) -> dict:
 def test_sunder_is_not_fooled(row: Row, tmp_path: Path) -> None:
     variant, ended = VARIANTS[row[0]], run(row, tmp_path)
     expected = ("invalid", "unknown") if variant.verdict == "not valid" else (variant.verdict,)
-    assert ended["verdict"] in expected, ended["sentence"]
+    assert ended["verdict"] in expected, ended["message"]
     status = {"invalid": ("broken",), "unknown": ("open",)}.get(variant.verdict, ("broken", "open"))
     named = [each["name"] for each in ended["obligations"] if each["status"] in status]
     assert variant.verdict == "valid" or any(re.fullmatch(variant.obligation, name) for name in named), named
     # The saved history alone gives the same verdict, without the client and its faults.
     checked = sunder(tmp_path, "check", ended["path"])
-    assert (checked["sentence"], checked["obligations"]) == (ended["sentence"], ended["obligations"])
+    assert (checked["message"], checked["obligations"]) == (ended["message"], ended["obligations"])
 
 
 @pytest.mark.parametrize("name", VARIANTS)

@@ -39,7 +39,7 @@ ADDRESSES = {"n1": "http://172.30.0.2:8000"}
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Valid
-    sentence: str
+    message: str
     verdicts: list[Verdict]
     obligations: tuple[()] = ()
     history: History
@@ -82,7 +82,7 @@ def run(
         time.sleep(10)
     history = read_journal(content)
     decision = judge(history)
-    verdict, sentence, verdicts = decision.verdict, decision.sentence, list(decision.checks)
+    verdict, message, verdicts = decision.verdict, decision.message, list(decision.checks)
     if kind == NOT_READY:  # the sentence contains a long answer of the database
         answer = f"LOADING at port {settings.seed} {'and ' * 60}"
         problem = Verdict(
@@ -90,11 +90,11 @@ def run(
             valid=Valid.HARNESS_ERROR,
             reason=f"Not every node was ready after {settings.seed} s (n1: {answer})",
         )
-        verdict, sentence = Valid.HARNESS_ERROR, f"harness-error: harness: {problem.reason}"
+        verdict, message = Valid.HARNESS_ERROR, f"harness-error: harness: {problem.reason}"
         verdicts = [*verdicts, problem]
     return Outcome(
         verdict=verdict,
-        sentence=sentence,
+        message=message,
         verdicts=verdicts,
         history=history,
         journal=content,
@@ -150,7 +150,7 @@ def judge(history: History, names: list[str] | None = None, **_: Any) -> Decisio
                 Anomaly(
                     kind="lost",
                     key="x",
-                    sentence="write 1 of x was acknowledged and is not read",
+                    message="write 1 of x was acknowledged and is not read",
                     witness=(0, 2),
                     why=("acknowledged", "misses it"),
                 ),
@@ -163,5 +163,5 @@ def judge(history: History, names: list[str] | None = None, **_: Any) -> Decisio
     verdicts = [v for v in (lost, measured) if not names or v.checker in names]
     verdict = decide((), verdicts).verdict
     return Decision(
-        verdict=verdict, sentence=f"{verdict}: said the fake", checks=tuple(verdicts), obligations=()
+        verdict=verdict, message=f"{verdict}: said the fake", checks=tuple(verdicts), obligations=()
     )

@@ -61,7 +61,7 @@ def page() -> str:
             reason=evil,
             anomalies=(
                 Anomaly(
-                    kind=evil, key=evil, sentence=evil, witness=(1, 3), why=(evil,), edges=(Edge(1, 3, evil),)
+                    kind=evil, key=evil, message=evil, witness=(1, 3), why=(evil,), edges=(Edge(1, 3, evil),)
                 ),
             ),
             evidence={evil: [evil, {evil: evil}], "rows": [{evil: evil}], "trace": f"{evil}\n{evil}"},

@@ -102,7 +102,7 @@ def execute(settings: Settings, folder: Path | None = None) -> Outcome:
     verdict = Verdict(checker="lost_writes", valid=Valid.VALID, evidence={"said": said})
     return Outcome(
         verdict=Valid.VALID,
-        sentence="valid: said the toy",
+        message="valid: said the toy",
         verdicts=[verdict],
         history=read_journal(sink.bytes()),
         journal=sink.bytes(),

@@ -24,7 +24,7 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
     """The outcome of a cell, for example a failure with its fingerprints."""
 
     verdict: Valid
-    sentence: str = ""
+    message: str = ""
     fingerprints: tuple[str, ...] = ()
     folder: str | None = None
     again: str | None = None
@@ -62,7 +62,7 @@ def night(
             t = (told or {}).get((s.mutant or s.workload, s.seed), plain)
             answer = Answer(
                 verdict=t.verdict,
-                sentence=t.sentence or f"{t.verdict}, as expected",
+                message=t.message or f"{t.verdict}, as expected",
                 fingerprints=t.fingerprints,
                 seconds=s.seed / 10,
                 events=1_000 * s.seed,

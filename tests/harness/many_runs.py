@@ -19,7 +19,7 @@ def one(
     number: int,
     *,
     verdict: Valid = Valid.VALID,
-    sentence: str = "",
+    message: str = "",
     fingerprints: tuple[str, ...] = (),
     seconds: float = 1.5,
     revision: str = "0123456789ab",
@@ -35,7 +35,7 @@ def one(
     folder.mkdir(parents=True)
     found = results.Results(
         verdict=verdict,
-        sentence=sentence or f"{verdict}: run {number}",
+        message=message or f"{verdict}: run {number}",
         seed=settings.seed or 0,
         fingerprints=fingerprints,
         results=checks,
@@ -60,7 +60,7 @@ def lost(number: int) -> Verdict:
             Anomaly(
                 kind="vanished",
                 key="k1",
-                sentence=f"put {number + i} of k1 was acknowledged and is gone: no final value covers it",
+                message=f"put {number + i} of k1 was acknowledged and is gone: no final value covers it",
                 witness=(1, 2, 3),
                 why=("replaced", "acknowledged", "shows nothing of it"),
             )
@@ -80,7 +80,7 @@ def many(runs: Path, count: int) -> None:
             runs / "models",
             i,
             verdict=verdict,
-            sentence="invalid: lost_writes: put 7 of k1 was acknowledged and is gone" if bad else "",
+            message="invalid: lost_writes: put 7 of k1 was acknowledged and is gone" if bad else "",
             fingerprints=("lost_writes/vanished/partition",) if bad else (),
             checks=(lost(7),) if bad else (),
             workload=workload,

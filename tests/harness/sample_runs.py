@@ -69,9 +69,9 @@ def faults(seconds: int) -> list[tuple[int, dict[str, Any]]]:
         ),
     )
     for burst, at in enumerate(range(3, max(4, seconds - 2), 4)):
-        harm, heal = kinds[burst % len(kinds)]
+        disruption, heal = kinds[burst % len(kinds)]
         start = at * SECOND + drawn(SECOND, "start", burst)
-        plan += [(start, harm), (start + 2 * SECOND + drawn(SECOND, "hold", burst), heal)]
+        plan += [(start, disruption), (start + 2 * SECOND + drawn(SECOND, "hold", burst), heal)]
     return plan
 
 
@@ -103,7 +103,7 @@ def history(
         _fault(add, at, fault, inert)
     if any(f["fault"] == "partition" for _, f in plan):
         _fault(add, end + MS, {"fault": "heal-partition"}, inert)
-    harms = _harms(plan, end)
+    disruptions = _disruptions(plan, end)
     free: list[tuple[int, Process]] = [(0, p) for p in range(clients)]
     heapq.heapify(free)
     latest: dict[str, list[int]] = {f"k{i}": [] for i in range(keys)}
@@ -113,7 +113,7 @@ def history(
         if ready > at:
             continue
         heapq.heappop(free)
-        again, took = _operation(add, at, process, i, latest, harms, seed, clients)
+        again, took = _operation(add, at, process, i, latest, disruptions, seed, clients)
         heapq.heappush(free, (at + took, again))
     for i, key in enumerate(latest):
         at = end + 5 * SECOND + i * 8 * MS
@@ -129,7 +129,7 @@ def history(
         _cluster_state(add, end + 2 * SECOND, [])
         for step in range(1, seconds * 4 + 16):
             for node in NODES:
-                _probe(add, step * 250 * MS, node, harms, end)
+                _probe(add, step * 250 * MS, node, disruptions, end)
     ordered = [msgspec.structs.replace(op, time=at) for at, _, op in sorted(events, key=lambda e: e[:2])]
     header = Header(
         name="register",
@@ -189,7 +189,7 @@ def _cluster_state(add: Any, at: int, plan: list[tuple[int, dict[str, Any]]]) ->
     add(at, Op(PROBE, "ok", "cluster-state", None, seen))
 
 
-def _harms(plan: list[tuple[int, dict[str, Any]]], end: int) -> list[tuple[int, int, str]]:
+def _disruptions(plan: list[tuple[int, dict[str, Any]]], end: int) -> list[tuple[int, int, str]]:
     """Returns (start, end, tag) for every planned fault."""
     return [
         (at, plan[i + 1][0] if i + 1 < len(plan) else end, fault["fault"])
@@ -204,7 +204,7 @@ def _operation(
     process: Process,
     i: int,
     latest: dict[str, list[int]],
-    harms: list[tuple[int, int, str]],
+    disruptions: list[tuple[int, int, str]],
     seed: int,
     clients: int,
 ) -> tuple[Process, int]:
@@ -212,7 +212,7 @@ def _operation(
     assert isinstance(process, int)
     node = NODES[process % 5]
     key = f"k{drawn(len(latest), seed, 'key', i)}"
-    tag = next((t for a, b, t in harms if a <= at < b), None)
+    tag = next((t for a, b, t in disruptions if a <= at < b), None)
     luck = drawn(100, seed, "luck", i)
     octave = drawn(1000, seed, "took", i) / 1000
     took = int(0.6 * MS * 2 ** (octave * octave * 5))
@@ -242,9 +242,11 @@ def _operation(
     return process, took
 
 
-def _probe(add: Any, at: int, node: str, harms: list[tuple[int, int, str]], end: int) -> None:
-    standing = next(((a, t) for a, b, t in harms if a <= at < b), None)
-    recent = next((b for _, b, t in reversed(harms) if t == "partition" and b <= at < b + 2 * SECOND), None)
+def _probe(add: Any, at: int, node: str, disruptions: list[tuple[int, int, str]], end: int) -> None:
+    standing = next(((a, t) for a, b, t in disruptions if a <= at < b), None)
+    recent = next(
+        (b for _, b, t in reversed(disruptions) if t == "partition" and b <= at < b + 2 * SECOND), None
+    )
     at += NODES.index(node) * MS
     if standing is not None and standing[1] == "kill" and node == "n2":
         for f in ("hints", "digest"):
@@ -291,7 +293,7 @@ def lost_write(h: History, key: str = "k1", skip: int = 3) -> Anomaly:
     return Anomaly(
         kind="vanished",
         key=key,
-        sentence=f"put {lost.value} of {key} was acknowledged and is gone: no final value covers it",
+        message=f"put {lost.value} of {key} was acknowledged and is gone: no final value covers it",
         witness=(before.index, lost.index, after.index, seen.index, final.index),
         why=(
             "the value that the lost put replaced",
@@ -341,8 +343,8 @@ def verdicts(*anomalies: Anomaly) -> list[Verdict]:
     ]
 
 
-def results(*found: Verdict, verdict: str = "", sentence: str = "") -> Results:
+def results(*found: Verdict, verdict: str = "", message: str = "") -> Results:
     worst = Valid(verdict) if verdict else decide((), found).verdict
     said = next((v for v in found if v.judged and v.valid is worst and v.reason), None)
     reason = f"{said.checker}: {said.reason}" if said else "all checks passed"
-    return Results(verdict=worst, sentence=sentence or f"{worst}: {reason}", seed=7, results=found)
+    return Results(verdict=worst, message=message or f"{worst}: {reason}", seed=7, results=found)

@@ -39,9 +39,9 @@ class Truth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def execute(settings: Settings, folder: None) -> Outcome:
-    """Runs a cell for a campaign. The outcome's field `sentence` contains a `Truth` as JSON."""
+    """Runs a cell for a campaign. The outcome's field `message` contains a `Truth` as JSON."""
     outcome, truth = compared(settings)
-    return msgspec.structs.replace(outcome, sentence=msgspec.json.encode(truth).decode())
+    return msgspec.structs.replace(outcome, message=msgspec.json.encode(truth).decode())
 
 
 def compared(settings: Settings) -> tuple[Outcome, Truth]:
@@ -60,7 +60,7 @@ def compared(settings: Settings) -> tuple[Outcome, Truth]:
         mock.patch.object(verdict, "ANOMALIES_MAX", 10**9),
     ):
         outcome = runner.run(settings)
-        assert looks, outcome.sentence
+        assert looks, outcome.message
         [left] = looks
         [found] = [each for each in outcome.verdicts if each.checker == "lost_writes"]
     lines = [msgspec.json.decode(line) for line in outcome.journal.splitlines()[1:]]

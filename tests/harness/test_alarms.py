@@ -112,7 +112,7 @@ def broken(result: sunder.Result) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for each in result.anomalies:
         if each.obligation.startswith(("node:", "log:")):
-            found.setdefault(each.obligation, []).append(each.origin or each.sentence.partition(" at ")[0])
+            found.setdefault(each.obligation, []).append(each.origin or each.message.partition(" at ")[0])
     return found
 
 
@@ -134,7 +134,7 @@ def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not
         "node:n4": ["Crash: server on n4 exited"],
         "log:n3": ["assertion/The log has no gaps", "thread/replay_log, misbehave"],
     }
-    assert "KeyError: 'a gap' (server.py:" in result.sentence
+    assert "KeyError: 'a gap' (server.py:" in result.message
     crashes, logs = (next(v for v in result.checks if v.checker == name) for name in ("crashes", "logs"))
     assert [each.obligation for each in crashes.proofs if each.is_met] == ["node:n1", "node:n3", "node:n5"]
     assert crashes.evidence["expected"] == ['an exit of n5, expected under pause with "lease has expired"']

@@ -53,7 +53,7 @@ def test_answers_are_recorded_as_plain_data(method: str, workload: str, returned
 @pytest.mark.parametrize("method", [*RETURNS, "own"])
 @pytest.mark.parametrize("returned", [object(), [object()], {"value": object()}])
 def test_no_other_type_enters_the_history(method: str, returned: Any) -> None:
-    with pytest.raises(sunder.UsageProblem, match=rf"^{method}\(.*\) returned .*, but should return "):
+    with pytest.raises(sunder.UsageError, match=rf"^{method}\(.*\) returned .*, but should return "):
         checked(method, ARGUMENTS.get(method, ("k0",)), returned)
     assert all(checked(method, ("k0",), returned) is True for method in CHANGES)
 
@@ -74,7 +74,7 @@ def test_no_other_type_enters_the_history(method: str, returned: Any) -> None:
     ],
 )
 def test_an_answer_that_checkers_would_misread_is_refused(method: str, workload: str, returned: Any) -> None:
-    with pytest.raises(sunder.UsageProblem, match="change this method of the client"):
+    with pytest.raises(sunder.UsageError, match="change this method of the client"):
         checked(method, ARGUMENTS.get(method, ("k0",)), returned, workload)
 
 
@@ -87,9 +87,9 @@ def test_every_operation_is_checked() -> None:
 
     async def main() -> None:
         connection = DriverConnection(Strange, lambda _: sunder.Node("n1", "here", 1), workload="log")
-        with pytest.raises(sunder.UsageProblem, match=r"read\('k'\) returned \{'value': 1\}"):
+        with pytest.raises(sunder.UsageError, match=r"read\('k'\) returned \{'value': 1\}"):
             await connection.get("k")
-        with pytest.raises(sunder.UsageProblem, match=r"send\('k'\) returned"):
+        with pytest.raises(sunder.UsageError, match=r"send\('k'\) returned"):
             await connection.perform("send", "k", None)
         connection.close()
 
@@ -127,7 +127,7 @@ def test_a_missing_key_does_not_show_that_the_client_is_correct() -> None:
     async def main() -> None:
         connection = DriverConnection(Rows, lambda _: sunder.Node("n1", "here", 1))
         await connection.get("k")
-        with pytest.raises(sunder.UsageProblem, match="change this method of the client"):
+        with pytest.raises(sunder.UsageError, match="change this method of the client"):
             await connection.get("k")
         connection.close()
 

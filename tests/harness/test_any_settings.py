@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 from sunder.nemeses.fault import FAMILIES
@@ -68,11 +68,11 @@ def accused(number: int) -> str | None:
     said = drawn(number)
     try:
         settings = resolve(said)
-    except UsageProblem:
+    except UsageError:
         return None
     outcome = runner.run(settings)
     wrong = outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR)
-    return f"{number}: {outcome.sentence}: {json.dumps(said)}" if wrong else ""
+    return f"{number}: {outcome.message}: {json.dumps(said)}" if wrong else ""
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ import pytest
 from commands import printed, refused
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import sources
 
 Capture = pytest.CaptureFixture[str]
@@ -107,7 +107,7 @@ def test_an_archive_writes_only_plain_files_into_its_own_folder() -> None:
 
 def test_an_archive_that_would_fill_the_disk_is_refused() -> None:
     archive = packed("bomb.tar.gz", {"history.edn": bytes(64 << 20)})
-    with pytest.raises(UsageProblem, match="is too large"):
+    with pytest.raises(UsageError, match="is too large"):
         sources.opened(Path(archive))
     assert list(Path("runs/capsules").iterdir()) == []
 

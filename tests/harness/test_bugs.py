@@ -26,7 +26,7 @@ from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.commands import campaign as campaign_command
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.reproduce.confidence import Rate
@@ -350,7 +350,7 @@ class Nights:
                 else Valid.INVALID
                 if fingerprints
                 else Valid.VALID,
-                sentence="Lost: everything" if fingerprints else "not lost",
+                message="Lost: everything" if fingerprints else "not lost",
                 fingerprints=fingerprints or (),
                 folder=str(folder) if fingerprints else None,
             )
@@ -370,7 +370,7 @@ def small_run(folder: Path) -> None:
     settings = resolve({"seed": 1})
     found = results.Results(
         verdict=Valid.INVALID,
-        sentence=f"{folder.name}: all of it",
+        message=f"{folder.name}: all of it",
         seed=1,
         fingerprints=(folder.name.replace("-", "/", 1),),
     )
@@ -408,9 +408,9 @@ def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_cell(
 @pytest.mark.parametrize("run", ["/srv/theirs", "../theirs"])
 def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(nights: Nights, run: str) -> None:
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-    answer = Answer(verdict=Valid.INVALID, sentence="lost", fingerprints=(LOST,))
+    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,))
     nights.outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
-    nights.outcomes.assign(night, Bug(id=LOST, sentence="lost", run=run), nights.outcomes.findings(night))
+    nights.outcomes.assign(night, Bug(id=LOST, message="lost", run=run), nights.outcomes.findings(night))
     assert nights.outcomes.bugs(night)[LOST].run is None
 
 
@@ -489,10 +489,10 @@ def test_a_bug_is_found_behind_another_one(
                 small_run(small_runs.folder_of(folder, hidden))
                 (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(cell[0].settings)))
                 answer = Answer(
-                    verdict=Valid.INVALID, sentence="lost", fingerprints=(hidden,), folder=str(folder)
+                    verdict=Valid.INVALID, message="lost", fingerprints=(hidden,), folder=str(folder)
                 )
             else:
-                answer = Answer(verdict=Valid.VALID, sentence="valid")
+                answer = Answer(verdict=Valid.VALID, message="valid")
             yield CellResult(cell[0], answer)
 
     monkeypatch.setattr(versions, "repeats", repeats)
@@ -511,7 +511,7 @@ def test_cells_run_only_once_without_the_same_commit(repository: Repository, nig
             ran.append(folder := Path(runs) / "cart" / f"again-{len(ran)}")
             small_run(small_runs.folder_of(folder, LOST))
             (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(cell[0].settings)))
-            answer = Answer(verdict=Valid.INVALID, sentence="lost", fingerprints=(LOST,), folder=str(folder))
+            answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder=str(folder))
             yield CellResult(cell[0], answer)
 
     assert named(nights.run((LOST,), run_cells=run_cells)) == {guilty: (1, True)}
@@ -530,7 +530,7 @@ def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_
     def run_cells(queue: Queue, workers: int, **_: object) -> Iterator[CellResult]:
         while cell := queue.take(()):
             verdict = Valid.VALID if passes else Valid.UNKNOWN
-            yield CellResult(cell[0], Answer(verdict=verdict, sentence=""))
+            yield CellResult(cell[0], Answer(verdict=verdict, message=""))
 
     found = named(nights.run(*[(LOST, UNSHRUNK)] * cells, run_cells=run_cells))
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
@@ -588,7 +588,7 @@ def test_a_branch_is_compared_with_the_commit_where_it_began(
     assert campaign_command.branch_point("feature") == begun
     repository.git("checkout", "--quiet", "--orphan", "shallow")
     repository.commit("Without history")
-    with pytest.raises(UsageProblem, match="no common commit"):
+    with pytest.raises(UsageError, match="no common commit"):
         campaign_command.branch_point("main")
 
 
@@ -650,7 +650,7 @@ def cells_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
                 (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
             verdict = Valid.INVALID if shown else Valid.VALID
             yield CellResult(
-                taken[0], Answer(verdict=verdict, sentence="", fingerprints=shown, folder=str(folder))
+                taken[0], Answer(verdict=verdict, message="", fingerprints=shown, folder=str(folder))
             )
 
     return run_cells
@@ -741,7 +741,7 @@ def test_a_damaged_small_run_does_not_cost_the_summary(
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     small_run(folder := small_runs.folder_of(nights.folder / "cart" / "1", LOST))
     (folder / file).write_text("{}")
-    answer = Answer(verdict=Valid.INVALID, sentence="lost", fingerprints=(LOST,), folder="cart/1")
+    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder="cart/1")
     nights.outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
@@ -770,7 +770,7 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
     small_run(nights.folder / "cart" / "1" / "convergence-diverged")
     answer = Answer(
         verdict=Valid.INVALID,
-        sentence="invalid: lost_writes: Lost write: `put 7`; also invalid: convergence",
+        message="invalid: lost_writes: Lost write: `put 7`; also invalid: convergence",
         fingerprints=("lost_writes/vanished", DIVERGED),
         folder="cart/1",
     )
@@ -787,7 +787,7 @@ def test_failures_that_were_not_shrunk_join_the_usual_bug(repository: Repository
     for seed, (folder, fingerprints) in enumerate(
         [("cart/1", (LOST, DIVERGED)), (None, (LOST,)), (None, ("staleness/old/redis",))], 1
     ):
-        answer = Answer(verdict=Valid.INVALID, sentence="lost", fingerprints=fingerprints, folder=folder)
+        answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=folder)
         nights.outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert named(nights.summary(night)) == {guilty: (2, True), "staleness/old/redis": (1, True)}

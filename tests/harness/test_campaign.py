@@ -36,7 +36,7 @@ from sunder.harness.campaign.pool import Worker, run_cells
 from sunder.harness.campaign.small_runs import Shrinker
 from sunder.harness.campaign.worker import Answer, Job, work
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import results
 from sunder.harness.reproduce import on_nodes
@@ -50,7 +50,7 @@ pytestmark = pytest.mark.usefixtures("fake_workers")
 
 
 def refusal(**content: Any) -> str:
-    with pytest.raises(UsageProblem) as caught:
+    with pytest.raises(UsageError) as caught:
         plan(**content)
     return str(caught.value)
 
@@ -123,7 +123,7 @@ def test_each_cell_gets_the_options_of_the_command_line_that_its_system_knows() 
 
 @pytest.mark.parametrize("name", ["isolation", "upgrade_to"])
 def test_an_option_without_an_effect_on_any_cell_is_refused(name: str) -> None:
-    with pytest.raises(UsageProblem, match=f"unknown option for the cells of night.yaml '{name}'"):
+    with pytest.raises(UsageError, match=f"unknown option for the cells of night.yaml '{name}'"):
         own_options(f"{name}=snapshot", workloads="cart")
 
 
@@ -319,7 +319,7 @@ def test_a_frequent_bug_keeps_only_some_run_folders(monkeypatch: pytest.MonkeyPa
 
 def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
     (alone / "nightly.yaml").write_text("seeds: 1\n")
-    with pytest.raises(UsageProblem, match=r"No such file or directory: did you mean nightly\.yaml\?"):
+    with pytest.raises(UsageError, match=r"No such file or directory: did you mean nightly\.yaml\?"):
         config.read(Path("nigthly.yaml"))
 
 
@@ -388,7 +388,7 @@ def test_a_new_night_runs_everything_again() -> None:
 
 @pytest.mark.parametrize("content", [{}, {"parts": None}])
 def test_a_file_that_lists_nothing_runs_nothing(content: dict[str, Any]) -> None:
-    with pytest.raises(UsageProblem, match="has nothing to run"):
+    with pytest.raises(UsageError, match="has nothing to run"):
         config.plan(content, name="night", source="night.yaml")
 
 
@@ -411,7 +411,7 @@ def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
         return {}
     with closing(sqlite3.connect(file)) as outcomes:
         try:
-            rows = outcomes.execute("SELECT seed, attempts, verdict, sentence, folder FROM result")
+            rows = outcomes.execute("SELECT seed, attempts, verdict, message, folder FROM result")
             return {seed: more for seed, *more in rows}
         except sqlite3.OperationalError:  # the campaign has not created its tables yet
             return {}
@@ -438,7 +438,7 @@ def test_two_campaigns_do_not_run_in_one_folder() -> None:
     p = plan(seeds=1)
     with (
         closing(Campaign(p, resume=False)),
-        pytest.raises(UsageProblem, match="another campaign is running in runs/night"),
+        pytest.raises(UsageError, match="another campaign is running in runs/night"),
     ):
         Campaign(p, resume=False)
     with closing(Campaign(p, resume=True)) as afterwards:
@@ -475,14 +475,14 @@ def test_a_worker_ends_when_its_campaign_is_killed() -> None:
 
 def test_a_file_that_is_no_campaign_database_is_refused(tmp_path: Path) -> None:
     (tmp_path / "campaign.sqlite").write_bytes(b"this is no database at all, whatever it may be" * 9)
-    with pytest.raises(UsageProblem, match="is not a campaign's database"):
+    with pytest.raises(UsageError, match="is not a campaign's database"):
         Outcomes(tmp_path / "campaign.sqlite")
 
 
 def test_a_campaign_database_of_another_version_is_refused(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "campaign.sqlite")) as other:
         other.execute("PRAGMA user_version = 99")
-    with pytest.raises(UsageProblem, match="has version 99"):
+    with pytest.raises(UsageError, match="has version 99"):
         Outcomes(tmp_path / "campaign.sqlite")
 
 
@@ -493,7 +493,7 @@ def test_a_campaign_database_with_an_endless_view_is_refused(tmp_path: Path) -> 
         other.execute(
             "CREATE VIEW finding AS WITH RECURSIVE a(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM a) SELECT x FROM a"
         )
-    with pytest.raises(UsageProblem, match="views"):
+    with pytest.raises(UsageError, match="views"):
         Outcomes(tmp_path / "campaign.sqlite")
 
 
@@ -501,7 +501,7 @@ def test_a_campaign_database_with_an_endless_view_is_refused(tmp_path: Path) -> 
 
 
 def record(outcomes: Outcomes, night: Any, cell: Cell, verdict: Valid, *fingerprints: str) -> None:
-    answer = Answer(verdict=verdict, sentence=f"it is {verdict}", fingerprints=fingerprints)
+    answer = Answer(verdict=verdict, message=f"it is {verdict}", fingerprints=fingerprints)
     outcomes.record(night, CellResult(cell, answer))
 
 
@@ -671,7 +671,7 @@ def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str,
     [
         "UPDATE night SET revision = x'00ff'",
         "UPDATE night SET started = 'yesterday'",
-        "UPDATE result SET sentence = CAST(x'ff' AS TEXT)",
+        "UPDATE result SET message = CAST(x'ff' AS TEXT)",
         "UPDATE result SET seconds = 1e999",
         "UPDATE bug SET id = 'other'",
         "DELETE FROM result",
@@ -683,7 +683,7 @@ def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str,
 def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> None:
     with closing(Outcomes(Path("saved.sqlite"))) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-        answer = Answer(verdict=Valid.INVALID, sentence="lost")
+        answer = Answer(verdict=Valid.INVALID, message="lost")
         outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
         grouping.group_alike(outcomes, night)
         outcomes.connection.execute(damage)
@@ -786,7 +786,7 @@ def test_a_suggested_command_names_no_file_from_the_campaign_database(alone: Pat
     settings = Settings(world="ssh", hosts="runs/night/stranger.yaml", seed=7)
     with closing(Outcomes(folder / campaigns.DATABASE)) as outcomes:
         night = outcomes.begin("2026-12-22T01:00:00Z", "abc", 1)
-        answer = Answer(verdict=Valid.INVALID, sentence="invalid", fingerprints=("lost_writes/lost",))
+        answer = Answer(verdict=Valid.INVALID, message="invalid", fingerprints=("lost_writes/lost",))
         outcomes.record(night, CellResult(Cell(settings), answer))
         grouping.group_alike(outcomes, night)
     told = printed(["bugs", "night.yaml"]).out

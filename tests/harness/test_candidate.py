@@ -59,6 +59,6 @@ def test_another_kind_or_another_key_is_not_the_same_failure(
     wanted = ("lost_writes", "vanished", "k1")
     assert in_simulator.difference(outcome, wanted) == in_simulator.GONE
     other = msgspec.structs.replace(
-        outcome.verdicts[0], valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, key=key, sentence="it is"),)
+        outcome.verdicts[0], valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, key=key, message="it is"),)
     )
     assert in_simulator.difference(msgspec.structs.replace(outcome, verdicts=[other]), wanted) == said

@@ -9,7 +9,7 @@ import pytest
 from commands import command, printed, python, refused
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import sources
 from sunder.harness.report.recording import create_folder
 from sunder.harness.reproduce import capsule, inputs
@@ -34,7 +34,7 @@ def test_a_capsule_is_named_after_its_run_and_written_to_the_current_directory(c
 
 
 def test_an_unwritable_capsule_is_a_usage_error(calm: Path) -> None:
-    with pytest.raises(UsageProblem, match=r"cannot write .*: choose another --output"):
+    with pytest.raises(UsageError, match=r"cannot write .*: choose another --output"):
         capsule.pack(calm, calm / "nowhere" / "it.sunder")
 
 
@@ -42,7 +42,7 @@ def test_the_same_run_gives_the_same_bytes(calm: Path) -> None:
     capsule.pack(calm, Path("a.sunder"))
     capsule.pack(calm, Path("b.sunder"))
     assert Path("a.sunder").read_bytes() == Path("b.sunder").read_bytes()
-    with pytest.raises(UsageProblem, match="exists: choose another file"):
+    with pytest.raises(UsageError, match="exists: choose another file"):
         capsule.pack(calm, Path("a.sunder"))
 
 
@@ -77,7 +77,7 @@ def test_a_capsule_cannot_choose_the_runs_directory(calm: Path) -> None:
     theirs = {**json.loads((calm / "settings.json").read_bytes()), "runs": "/home/somebody/runs"}
     sent = inputs.read(rewritten({"settings.json": json.dumps(theirs).encode()}))
     assert sent.settings.runs == "runs"
-    with pytest.raises(UsageProblem, match="a run cannot be named"):
+    with pytest.raises(UsageError, match="a run cannot be named"):
         create_folder(Path("runs"), "../outside-small", 1, datetime.now(UTC))
     assert not Path("outside-small").exists()
 
@@ -85,7 +85,7 @@ def test_a_capsule_cannot_choose_the_runs_directory(calm: Path) -> None:
 def test_a_capsule_that_was_cut_off_is_damaged(calm: Path) -> None:
     capsule.pack(calm, Path("a.sunder"))
     Path("cut.sunder").write_bytes(Path("a.sunder").read_bytes()[:-40])
-    with pytest.raises(UsageProblem, match=r"cut\.sunder is damaged"):
+    with pytest.raises(UsageError, match=r"cut\.sunder is damaged"):
         sources.opened(Path("cut.sunder"))
 
 

@@ -355,9 +355,9 @@ def test_warnings_about_coroutines_that_never_started_are_hidden(fake: Any) -> N
 
 @pytest.mark.parametrize("kind", ["combination", "workload", "nemesis", "checker", "mutant"])
 def test_list_describes_each_name(kind: str) -> None:
-    told = run.sentences(kind)
+    told = run.list_descriptions(kind)
     assert set(told) == set(REGISTRIES[kind])
-    assert [name for name, sentence in told.items() if "." not in sentence] == []
+    assert [name for name, message in told.items() if "." not in message] == []
     assert len(set(told.values())) == len(told)
 
 
@@ -423,14 +423,14 @@ def test_commands_are_documented_with_every_option() -> None:
             if isinstance(parameter, click.Option) and "--help" not in parameter.opts:
                 for word in (*parameter.opts, *parameter.secondary_opts):
                     assert f"`{word}" in section, (
-                        f"docs/commands.md does not describe the option `{word}` of `sunder {name}`"
+                        f"docs/reference/commands.md does not describe the option `{word}` of `sunder {name}`"
                     )
 
 
 def test_docs_shows_pages_and_the_files_that_they_link_to() -> None:
-    assert "(faults.md)" in printed(["docs"]).out
-    page = (Path(__file__).parents[2] / "docs" / "faults.md").read_text("utf-8")
-    for name in ("faults", "faults.md", "docs/faults.md#write-your-own-schedule"):
+    assert "(reference/faults.md)" in printed(["docs"]).out
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "faults.md").read_text("utf-8")
+    for name in ("faults", "faults.md", "docs/reference/faults.md#write-your-own-schedule"):
         assert printed(["docs", name]).out == page
     assert "workload: set" in printed(["docs", "examples/hot-key.yaml"]).out
     assert "did you mean 'examples/hot-key.yaml'?" in refused(["docs", "hot-key.yaml"])

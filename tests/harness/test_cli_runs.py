@@ -92,15 +92,15 @@ def test_a_planted_bug_ends_red_with_a_witness_and_is_reproduced(red: Red) -> No
 
 
 def test_a_run_continues_from_one_moment_with_several_seeds(red: Red) -> None:
-    words = ["replay", str(red.place / "runs" / "latest"), "--until", "1s", "--futures"]
+    words = ["replay", str(red.place / "runs" / "latest"), "--until", "1s", "--branches"]
     done = sunder(red.place, *words, "2..3")
     assert done.returncode == 1
-    assert done.stdout.endswith("2 of 2 futures are invalid\n")
+    assert done.stdout.endswith("2 of 2 branches are invalid\n")
     saved = [line.split()[-1] for line in done.stderr.splitlines() if line.startswith("sunder replay ")]
     assert len(saved) == 2
     again = sunder(red.place, "replay", saved[0])
     assert again.stdout.startswith("REPRODUCED  byte for byte  ")
-    late = sunder(red.place, *words[:2], "--until", "3s", "--futures", "2")
+    late = sunder(red.place, *words[:2], "--until", "3s", "--branches", "2")
     assert late.returncode == 254 and "choose an earlier time" in late.stderr
 
 
@@ -113,7 +113,7 @@ def test_a_run_continues_from_one_moment_with_several_seeds(red: Red) -> None:
     ],
 )
 def test_a_run_continues_only_from_a_moment_within_it(red: Red, until: str, told: str) -> None:
-    wrong = sunder(red.place, "replay", "runs/latest", "--until", until, "--futures", "2")
+    wrong = sunder(red.place, "replay", "runs/latest", "--until", until, "--branches", "2")
     assert wrong.returncode == 254 and told in wrong.stderr
 
 

@@ -135,9 +135,9 @@ def test_updates_are_lost_only_if_the_client_overwrites(
 
     def judged(workload: str, **options: str) -> tuple[Valid, str]:
         ended = runner.run(resolve({**busy, "workload": workload, "options": options}))
-        return ended.verdict, ended.sentence
+        return ended.verdict, ended.message
 
-    verdict, sentence = judged("counter")
-    assert verdict is Valid.VALID, sentence
-    verdict, sentence = judged("counter", updates="overwrite")
-    assert verdict is Valid.INVALID, sentence
+    verdict, message = judged("counter")
+    assert verdict is Valid.VALID, message
+    verdict, message = judged("counter", updates="overwrite")
+    assert verdict is Valid.INVALID, message

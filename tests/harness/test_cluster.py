@@ -95,7 +95,7 @@ def test_a_batch_returns_unstarted_cells_when_its_time_is_up() -> None:
 @pytest.mark.usefixtures("processes")
 def test_a_worker_continues_after_a_cell_crashed_its_process() -> None:
     crashed, passed = answers(13, 1)
-    assert crashed.sentence == "The worker crashed (exit code 3)."
+    assert crashed.message == "The worker crashed (exit code 3)."
     assert "last words" in crashed.error
     assert passed.verdict is Valid.VALID
 
@@ -213,7 +213,7 @@ def campaign(address: str) -> subprocess.Popen[str]:
 def ends(results: Iterator[CellResult]) -> dict[str, Any]:
     """The results of all cells, without times, paths and attempts."""
     found = [
-        (r.cell.key, (r.verdict, r.answer.sentence, r.answer.fingerprints, r.answer.events, r.answer.trace))
+        (r.cell.key, (r.verdict, r.answer.message, r.answer.fingerprints, r.answer.events, r.answer.trace))
         for r in results
     ]
     assert len(found) == len(dict(found))
@@ -252,8 +252,8 @@ def test_every_cell_has_one_outcome_although_workers_die_and_join(alone: Path, d
     assert sorted(path.name.rpartition("-")[2] for path in kept) == ["207", "7"]
     assert all((path / "report.html").is_file() for path in kept)
     with closing(Campaign(config.read(Path("night.yaml"), runs="here"), resume=False)) as local:
-        here = {r.cell.settings.seed: (r.verdict, r.answer.sentence) for r in local.results()}
-    assert here == {seed: (verdict, sentence) for seed, (_, verdict, sentence, _) in told.items()}
+        here = {r.cell.settings.seed: (r.verdict, r.answer.message) for r in local.results()}
+    assert here == {seed: (verdict, message) for seed, (_, verdict, message, _) in told.items()}
 
 
 @pytest.mark.slow
@@ -309,9 +309,9 @@ def test_a_worker_with_another_build_gets_no_cells(alone: Path, dask: Machines) 
     (alone / "night.yaml").write_text("seeds: 2\n")
     told: list[str] = []
 
-    def tell(sentence: str) -> None:
-        if "other.py" in sentence:
-            told.append(sentence)
+    def tell(message: str) -> None:
+        if "other.py" in message:
+            told.append(message)
             dask.worker()
 
     with (
@@ -321,7 +321,7 @@ def test_a_worker_with_another_build_gets_no_cells(alone: Path, dask: Machines) 
         ) as night,
     ):
         assert {r.cell.settings.seed for r in night.results()} == {1, 2}
-    (sentence,) = told
-    assert f"runs {environment.build()}, plugin other.py" in sentence
-    assert sentence.endswith("fix that, then restart the worker")
+    (message,) = told
+    assert f"runs {environment.build()}, plugin other.py" in message
+    assert message.endswith("fix that, then restart the worker")
     assert not (alone / "others").exists()

@@ -19,7 +19,7 @@ from sunder.harness.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.compare.measured import gives_up, summary
 from sunder.harness.compare.page import page as render
 from sunder.harness.compare.picture import picture
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits
 from sunder.harness.report import results
@@ -268,9 +268,9 @@ def test_names_select_designs_and_other_databases() -> None:
         "Dynamo, last write wins",
         "etcd",
     ]
-    with pytest.raises(UsageProblem, match="did you mean 'cassandra'"):
+    with pytest.raises(UsageError, match="did you mean 'cassandra'"):
         plan.named(("casandra",))
-    with pytest.raises(UsageProblem) as unknown:
+    with pytest.raises(UsageError) as unknown:
         plan.named(("nope",))
     assert str(unknown.value).count(" cassandra,") == 1
 
@@ -291,7 +291,7 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
-    found = results.Results(verdict=Valid.VALID, sentence="valid", seed=1, results=())
+    found = results.Results(verdict=Valid.VALID, message="valid", seed=1, results=())
     recording = Recording.begin(settings)
     recording.environment["plugins"] = {"dynamo.py": "old"}
     recording.conclude(found)
@@ -313,7 +313,7 @@ def test_a_comparison_begins_without_runs(tmp_path: Path) -> None:
 )
 def test_a_damaged_run_is_not_measured(name: str, content: bytes, tmp_path: Path) -> None:
     settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
-    found = results.Results(verdict=Valid.VALID, sentence="valid", seed=1, results=())
+    found = results.Results(verdict=Valid.VALID, message="valid", seed=1, results=())
     recording = Recording.begin(settings)
     recording.conclude(found)
     (recording.folder / name).write_bytes(content)

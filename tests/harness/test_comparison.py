@@ -12,9 +12,9 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.explanation import witness_lines
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import agreement
 from sunder.harness.run.final_reads import read_final_state
@@ -195,13 +195,13 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
     assert fast.verdict is Valid.VALID
     assert time is not None
     assert 0 < time.differed_seconds < (time.seconds or 0)
-    assert "Slow convergence" in run(f"{time.differed_seconds / 2}s").sentence
+    assert "Slow convergence" in run(f"{time.differed_seconds / 2}s").message
 
 
 def test_a_witness_of_the_built_in_store_shows_quorums_and_home_replicas() -> None:
     history = sunder.run(workload="register", time="1s", seed=1, nemesis="none", options={"w": 3}).history
     put = next(history.select("put"))
-    lines = witness_lines(Anomaly(kind="a", key=put.key, sentence="", witness=(put.index,)), history)
+    lines = witness_lines(Anomaly(kind="a", key=put.key, message="", witness=(put.index,)), history)
     assert f"to {put.key} (W=3) -> ok" in lines[0]
     assert re.fullmatch(rf"home replicas of {put.key} at the end: n\d, n\d, n\d", lines[1])
 

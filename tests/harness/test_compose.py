@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.foreign import ForeignContainers
@@ -161,7 +161,7 @@ def test_variables_are_replaced(
     ],
 )
 def test_a_file_that_cannot_be_used_is_one_sentence(text: str, problem: str, tmp_path: Path) -> None:
-    with pytest.raises(UsageProblem, match=problem):
+    with pytest.raises(UsageError, match=problem):
         read(tmp_path, text)
 
 

@@ -42,6 +42,6 @@ def test_each_transaction_of_a_cycle_has_a_box_and_an_arrow(text: str, boxes: li
     assert re.findall(r'class="transaction">(\w+)<', drawn) == boxes
     assert drawn.count("marker-end") == len(boxes)
     for name in boxes:
-        assert f"{name} " in anomaly.sentence
+        assert f"{name} " in anomaly.message
         [why] = [why for why in anomaly.why if why.startswith(f"{name} ")]
         assert why.split()[-1] in drawn

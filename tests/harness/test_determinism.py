@@ -21,7 +21,7 @@ from sunder.harness.campaign import config, grouping, scheduler
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.outcomes import summary
 from sunder.harness.campaign.worker import Job, work
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import exits
 from sunder.harness.planted_bugs import apply, catalog
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict, scattered_memory
@@ -101,7 +101,7 @@ def test_a_valid_cell_that_does_not_repeat_is_a_harness_error(second: SecondProc
     answer = work(job, execute, second)
     assert answer.verdict is Valid.HARNESS_ERROR
     assert answer.again is not None and answer.again.startswith("the hash of all messages ")
-    assert answer.sentence.startswith("harness-error: harness: two runs with the same seed differ: the hash")
+    assert answer.message.startswith("harness-error: harness: two runs with the same seed differ: the hash")
 
 
 def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess) -> None:
@@ -111,7 +111,7 @@ def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess
     outcome = msgspec.structs.replace(outcome, verdict=Valid.INVALID, verdicts=[red])
     marked = add_verdict(outcome, second.compare(execute(settings), settings))
     assert marked.verdict is Valid.INVALID
-    assert marked.sentence.endswith(
+    assert marked.message.endswith(
         "also, a second run with the same seed differed, which is an error of the harness"
     )
 
@@ -142,7 +142,7 @@ def test_a_campaign_repeats_a_share_of_its_cells(tmp_path: Path, monkeypatch: py
 
 def test_a_share_is_a_number_from_0_to_1() -> None:
     for wrong in (-0.1, 1.5, True, "all", None):
-        with pytest.raises(UsageProblem, match="again: expected a number"):
+        with pytest.raises(UsageError, match="again: expected a number"):
             config.plan({"again": wrong}, name="night", source="night.yaml")
 
 
@@ -150,7 +150,7 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
     """Runs a store with changed gossip code."""
     mutant = apply.Mutant(
         name="leaky",
-        sentence="",
+        message="",
         mirrors="",
         patches=(apply.Patch("store/gossip.py", old, new), *others),
         combination="quiet",

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import plans, runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.systems import dynamo
@@ -15,7 +15,7 @@ from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 
 
 @pytest.mark.parametrize(
-    ("said", "sentence"),
+    ("said", "message"),
     [
         (
             {"nemesis": "wipe", "options": {"w": 1}},
@@ -30,8 +30,8 @@ from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
         ({"options": {"log_segment_bytes": 3}}, "log_segment_bytes cannot be 3: choose at least 512"),
     ],
 )
-def test_faults_that_no_store_could_survive_are_rejected(said: dict[str, Any], sentence: str) -> None:
-    with pytest.raises(UsageProblem, match=sentence):
+def test_faults_that_no_store_could_survive_are_rejected(said: dict[str, Any], message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         resolve(said)
 
 

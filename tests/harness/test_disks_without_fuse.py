@@ -65,8 +65,12 @@ def test_wipe_rollback_and_rot_work_without_fuse(world: NodesWorld) -> None:
         assert (await c.ask("n1", "PUT", "/kv/b/k?w=3", b"v" * 300)).status == 204
         assert (await world.inject(Snapshot(("n2",)))).verified
         assert (await c.ask("n1", "PUT", "/kv/b/later?w=3", b"v")).status == 204
-        for harm in (Rollback(("n2",)), Wipe(("n2",)), Rot(("n2",), flips=2, unreadable=True, stopped=True)):
-            evidence = await world.inject(harm)
+        for disruption in (
+            Rollback(("n2",)),
+            Wipe(("n2",)),
+            Rot(("n2",), flips=2, unreadable=True, stopped=True),
+        ):
+            evidence = await world.inject(disruption)
             assert evidence.verified, evidence
             assert (await world.inject(Restart(("n2",)))).verified
             for key, value in (("k", b"v" * 300), ("later", b"v")):

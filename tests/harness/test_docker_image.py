@@ -10,7 +10,7 @@ import pytest
 from containers import node_image
 from docker_nodes import docker_engine
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.harness.worlds.containers import image, provider
 from sunder.harness.worlds.containers.image import NoImage
@@ -95,7 +95,7 @@ def test_a_local_image_can_be_the_base() -> None:
 @pytest.mark.docker
 def test_a_missing_base_is_reported() -> None:
     node_image()
-    with pytest.raises(UsageProblem, match="there is no local image nobody/nothing:1"):
+    with pytest.raises(UsageError, match="there is no local image nobody/nothing:1"):
         image.build_node_image(base="nobody/nothing:1")
 
 

@@ -9,7 +9,7 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 
@@ -36,7 +36,7 @@ def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
     faults = "[{at: 0s, fault: rolling-upgrade, nodes: n4}, {at: 3s, fault: kill, nodes: n4, for: 500ms}]"
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
     outcome = runner.run(told, folder=tmp_path)
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+    assert outcome.verdict is Valid.VALID, outcome.message
     assert {node for node, log in outcome.logs.items() if "serving as another version" in log} == {"n4"}
 
 
@@ -48,7 +48,7 @@ def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> 
 """
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
     outcome = runner.run(told, folder=tmp_path)
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+    assert outcome.verdict is Valid.VALID, outcome.message
     assert {n for n, log in outcome.logs.items() if "serving as another version" in log} == {"n1", "n2", "n3"}
     assert outcome.logs["n1"].count("serving as another version") == 2  # n1 was killed, so it started twice
     assert outcome.logs["n1"].index("serving: start number 1") < outcome.logs["n1"].index(
@@ -64,14 +64,14 @@ def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(
-    ("said", "sentence"),
+    ("said", "message"),
     [
         ({"options": {"upgrade_to": "/nowhere"}}, "/nowhere does not contain the package `store`"),
         ({"options": {"upgrade_to": str(ROOT)}, "world": "sim"}, "upgrade_to has no effect in the world sim"),
         ({"faults": "- {at: 1s, fault: rolling-upgrade}"}, "line 1: an upgrade needs the new version"),
     ],
 )
-def test_invalid_versions_are_rejected(said: dict[str, str], sentence: str) -> None:
-    with pytest.raises(UsageProblem) as caught:
+def test_invalid_versions_are_rejected(said: dict[str, str], message: str) -> None:
+    with pytest.raises(UsageError) as caught:
         resolve({"world": "docker", **said})
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)

@@ -25,7 +25,11 @@ import pytest
 from containers import node_image
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [
+    ROOT / "README.md",
+    ROOT / "docs/README.md",
+    *sorted(set(ROOT.glob("docs/*/*.md")) - set(ROOT.glob("docs/decisions/*"))),
+]
 
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
@@ -38,7 +42,7 @@ NOT_HERE = {
 }
 
 SHORT = {"SUNDER_TIME": "8s", "SUNDER_NEMESIS_INTERVAL": "1s"}
-"""Makes the runs of the README shorter. Those in docs/first-minute.md keep their length."""
+"""Makes the runs of the README shorter. Those in docs/start/first-minute.md keep their length."""
 
 PREAMBLE = """
 pip() { :; }  # what runs here is installed
@@ -184,5 +188,7 @@ def anchors(page: Path) -> set[str]:
 def test_the_table_of_contents_has_every_page() -> None:
     contents = (ROOT / "docs" / "README.md").read_text("utf-8")
     assert [
-        page.name for page in PAGES[1:] if page.name != "README.md" and f"({page.name})" not in contents
+        page.name
+        for page in PAGES[1:]
+        if page.name != "README.md" and f"({page.parent.name}/{page.name})" not in contents
     ] == []

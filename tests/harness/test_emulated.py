@@ -30,13 +30,13 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import MachineProblem, Settings, UsageProblem
+from sunder.harness.config.settings import MachineProblem, Settings, UsageError
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import regression
 from sunder.harness.run import configuration, emulated, plugins, runner
 from sunder.harness.run.plans import plan
 from sunder.harness.run.provisioning import build_world
-from sunder.harness.run.reseeding import future
+from sunder.harness.run.reseeding import branch
 from sunder.harness.run.session import record
 from sunder.harness.run.test import Progress, Recorded
 from sunder.harness.systems.registry import SYSTEMS
@@ -51,7 +51,7 @@ from sunder.history.recorder import Recorder
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
 
-EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "lost-update"
+EXAMPLE = Path(__file__).parents[2] / "examples" / "lost-update"
 
 ETCD = Settings(
     system="etcd",
@@ -102,14 +102,14 @@ def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPat
 
 def test_a_mistake_that_the_machine_finds_is_the_users(monkeypatch: pytest.MonkeyPatch) -> None:
     answering(monkeypatch, "no such thing")
-    with pytest.raises(UsageProblem, match="no such thing"):
+    with pytest.raises(UsageError, match="no such thing"):
         runner.run(ETCD)
 
 
 def test_a_request_contains_only_what_changes_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     requests = answering(monkeypatch, "none")
     for settings in (ETCD, replace(ETCD, runs="elsewhere", checkers=("logs",)), replace(ETCD, seed=8)):
-        with pytest.raises(UsageProblem):
+        with pytest.raises(UsageError):
             runner.run(settings)
     first, elsewhere, other_seed = requests
     assert first == elsewhere
@@ -118,15 +118,15 @@ def test_a_request_contains_only_what_changes_the_history(monkeypatch: pytest.Mo
 
 def test_all_futures_begin_with_the_same_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     requests = answering(monkeypatch, "none")
-    for settings in (future(ETCD, 2, 1), future(ETCD, 2, 2)):
-        with pytest.raises(UsageProblem):
+    for settings in (branch(ETCD, 2, 1), branch(ETCD, 2, 2)):
+        with pytest.raises(UsageError):
             runner.run(settings)
     first, with_one, second, with_two = requests
     assert first == second and with_one != with_two
     assert msgspec.msgpack.decode(first[1], type=emulated.Request).until_seconds == 2
-    # A future of a future repeats both earlier parts.
-    with pytest.raises(UsageProblem):
-        runner.run(future(future(ETCD, 2, 1), 2.5, 3))
+    # A branch of a branch repeats both earlier parts.
+    with pytest.raises(UsageError):
+        runner.run(branch(branch(ETCD, 2, 1), 2.5, 3))
     again, part, _ = requests[4:]
     assert again == first
     assert msgspec.msgpack.decode(part[1], type=emulated.Continuation) == emulated.Continuation(
@@ -169,7 +169,7 @@ class Client(sunder.Client):
 """)
     name = plugins.system_in("own_served.py")
     assert plugins.requirements() == (f"PyYAML=={version('PyYAML')}",)
-    with pytest.raises(UsageProblem):
+    with pytest.raises(UsageError):
         runner.run(configuration.resolve({"system": name, "world": "vm"}))
     start = msgspec.msgpack.decode(requests[0][0], type=emulated.Start)
     with tarfile.open(fileobj=io.BytesIO(start.archives[0])) as tar:
@@ -183,7 +183,7 @@ def test_the_machine_gets_the_release_of_a_database(monkeypatch: pytest.MonkeyPa
         (at_home / folder).mkdir()
         (at_home / folder / "etcd").write_text(folder)
     releases = {"release": "old", "upgrade_to": str(at_home / "new")}
-    with pytest.raises(UsageProblem):
+    with pytest.raises(UsageError):
         runner.run(configuration.resolve({"system": "etcd", "world": "vm", "options": releases}))
     start = msgspec.msgpack.decode(requests[0][0], type=emulated.Start)
     with tarfile.open(fileobj=io.BytesIO(start.archives[1])) as tar:
@@ -230,13 +230,13 @@ def test_the_machine_has_the_same_nodes(monkeypatch: pytest.MonkeyPatch, tmp_pat
 
 def test_running_containers_cannot_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
-    with pytest.raises(UsageProblem, match="name an image or a compose file"):
+    with pytest.raises(UsageError, match="name an image or a compose file"):
         configuration.resolve({"system": "tiny", "world": "vm", "containers": "db1"})
 
 
 def test_the_simulator_repeats_the_built_in_store() -> None:
     for flags in ({}, {"mutant": "hint-pop-first"}):
-        with pytest.raises(UsageProblem, match="dynamo repeats exactly in the simulator"):
+        with pytest.raises(UsageError, match="dynamo repeats exactly in the simulator"):
             configuration.resolve({"world": "vm", **flags})
 
 
@@ -254,7 +254,7 @@ def test_a_regression_test_repeats_exactly_the_schedule_that_failed(monkeypatch:
     monkeypatch.setattr(doctor, "emulator_problem", lambda: "")
     ops = (TimedOp(0, 0, "put", "k0", 1), TimedOp(1_000_000, 0, "get", "k0", order=1))
     schedule = schedule_of(ETCD, *ops, keys=("k0",))
-    with pytest.raises(UsageProblem, match="none"):
+    with pytest.raises(UsageError, match="none"):
         regression.replay(msgspec.to_builtins(schedule), world="vm")
     request = msgspec.msgpack.decode(requests[0][1], type=emulated.Request)
     assert len(schedules.load_schedule(request.schedule).ops) == len(ops)
@@ -456,7 +456,7 @@ def test_a_program_in_containers_repeats_its_run_exactly(
     }
     settings = configuration.resolve(chosen)
     first, second = runner.run(settings), runner.run(settings)
-    assert first.verdict in (Valid.VALID, Valid.INVALID), first.sentence  # this program may lose an addition
+    assert first.verdict in (Valid.VALID, Valid.INVALID), first.message  # this program may lose an addition
     assert first.history.header.nodes == ("counter1", "counter2")
     assert any(operation.f == "kill" for operation in first.history.nemesis)
     assert first.journal == second.journal
@@ -467,7 +467,7 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
     if missing := doctor.emulator_problem():
         pytest.skip(missing)
     first, second = runner.run(ETCD), runner.run(ETCD)
-    assert first.verdict is Valid.VALID, first.sentence
+    assert first.verdict is Valid.VALID, first.message
     assert any(operation.f == "kill" for operation in first.history.nemesis)
     assert first.journal == second.journal
     # Start the nodes again, and pause the machine during the run. Neither may change the history.
@@ -476,7 +476,7 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
             (tmp_path / found.parent.name).mkdir(exist_ok=True)
             (tmp_path / found.parent.name / part).symlink_to(found)
     monkeypatch.setattr(saved, "CACHE", tmp_path)
-    other = runner.run(future(ETCD, 2, 8))
+    other = runner.run(branch(ETCD, 2, 8))
     begin = other.journal[: len(other.journal) // 4]
     assert begin in first.journal
     assert other.journal != first.journal
@@ -575,7 +575,7 @@ def test_faults_do_not_depend_on_the_kernel_of_the_host(tmp_path: Path) -> None:
         }
     )
     outcome = runner.run(settings)
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+    assert outcome.verdict is Valid.VALID, outcome.message
     assert not regression.ineffective_faults(outcome)
 
 

@@ -92,7 +92,7 @@ def test_explain_shows_the_faults_between_a_write_and_its_loss(last: str, told: 
         """,
         Header(nodes=("n1", "n2")),
     )
-    missed = Anomaly(kind="vanished", key="x", sentence="1 is lost", witness=(1, 8) if last else (1,))
+    missed = Anomaly(kind="vanished", key="x", message="1 is lost", witness=(1, 8) if last else (1,))
     assert list(faults_during(missed, history)) == [told]
 
 

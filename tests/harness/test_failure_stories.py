@@ -1,4 +1,4 @@
-"""The failure stories in docs/examples pass, and fail with the planted bugs that their page names."""
+"""The failure stories in examples pass, and fail with the planted bugs that their page names."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from sunder.harness.campaign.pool import run_cells
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 
-STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "docs" / "examples").glob("*.yaml")}
+STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "examples").glob("*.yaml")}
 LONG = {"second-failure"}
 
 
@@ -28,7 +28,7 @@ def story(name: str) -> dict[str, Any]:
 )
 def test_every_story_is_valid(name: str) -> None:
     outcome = runner.run(resolve({"seed": 1}, file=story(name)))
-    assert outcome.verdict is Valid.VALID, outcome.sentence
+    assert outcome.verdict is Valid.VALID, outcome.message
 
 
 @pytest.mark.slow

@@ -16,8 +16,8 @@ from sunder.history.journal import MemoryJournal
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import (
+    Disruption,
     Fault,
-    Harm,
     Kill,
     Partition,
     Pause,
@@ -97,7 +97,7 @@ async def test_a_fault_aimed_at_an_unknown_key_is_refused(w: SimWorld) -> None:
     ],
 )
 def test_a_fault_aimed_at_the_leader_is_recorded_with_its_node(
-    leader: str, fault: Harm, hit: Fault, aim: str
+    leader: str, fault: Disruption, hit: Fault, aim: str
 ) -> None:
     w = world()
     targets = Targets(w, draws(1), single={LEADER: lambda: leader, LAST: lambda: "n1"})

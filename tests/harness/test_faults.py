@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import fault_schedule
 from sunder.harness.run.configuration import flags, resolve, written
 from sunder.harness.worlds.simulator.draws import Draws
@@ -164,7 +164,7 @@ def test_clock_offsets_have_a_sign() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         ("- {at: 1s, fault: kil, nodes: n1}", "line 1: unknown fault 'kil': did you mean 'kill'?"),
         (
@@ -213,10 +213,10 @@ def test_clock_offsets_have_a_sign() -> None:
         ("- [", "line 1: this is not valid YAML"),
     ],
 )
-def test_a_mistake_is_reported_with_its_line_and_a_suggestion(text: str, sentence: str) -> None:
-    with pytest.raises(UsageProblem) as caught:
+def test_a_mistake_is_reported_with_its_line_and_a_suggestion(text: str, message: str) -> None:
+    with pytest.raises(UsageError) as caught:
         made(text)
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 @settings(max_examples=30)
@@ -259,7 +259,7 @@ ENTRIES = st.lists(st.dictionaries(st.sampled_from(FIELDS), VALUES), max_size=3)
 def test_any_text_is_a_schedule_or_is_refused_in_one_sentence(text: str) -> None:
     try:
         made(text)
-    except UsageProblem as problem:
+    except UsageError as problem:
         assert str(problem).startswith("faults")
 
 
@@ -282,7 +282,7 @@ def test_a_schedule_can_be_saved_in_files_and_flags() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "sentence"),
+    ("said", "message"),
     [
         ({"faults": "nowhere.yaml"}, "cannot read nowhere.yaml: No such file"),
         (
@@ -304,10 +304,10 @@ def test_a_schedule_can_be_saved_in_files_and_flags() -> None:
         ({"faults": "- {at: 1s, fault: wipe, nodes: n1}", "options": {"w": 1}}, "the only copy of a write"),
     ],
 )
-def test_impossible_schedules_are_refused(said: dict[str, Any], sentence: str) -> None:
-    with pytest.raises(UsageProblem) as caught:
+def test_impossible_schedules_are_refused(said: dict[str, Any], message: str) -> None:
+    with pytest.raises(UsageError) as caught:
         resolve(said)
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_a_quiesce_resets_the_budget_and_unrestricted_removes_it() -> None:

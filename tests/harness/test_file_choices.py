@@ -14,7 +14,7 @@ import yaml
 import sunder
 from sunder.harness.campaign import config
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.reproduce import inputs
@@ -53,7 +53,7 @@ def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
 def test_a_settings_file_cannot_choose_it(key: str) -> None:
     file = {"world": "ssh" if key == "hosts" else "docker", key: EVIL[key]}
     with pytest.raises(
-        UsageProblem,
+        UsageError,
         match=f"evil.yaml cannot set .* because the file may come from .* add --{BY_KEY[key].name}",
     ):
         resolve({}, {}, file, file_name="evil.yaml")
@@ -72,13 +72,13 @@ def test_a_settings_file_cannot_choose_it(key: str) -> None:
 )
 def test_a_campaign_file_cannot_choose_it(content: dict[str, Any], tmp_path: Path) -> None:
     (tmp_path / "night.yaml").write_text(yaml.safe_dump({"seeds": 1, **content}))
-    with pytest.raises(UsageProblem, match=r"may come from somebody else.* add --"):
+    with pytest.raises(UsageError, match=r"may come from somebody else.* add --"):
         config.read(tmp_path / "night.yaml")
 
 
 @pytest.mark.parametrize("key", ["runs", "webhook", "plugins"])
 def test_a_campaign_file_has_no_key_for_it(key: str) -> None:
-    with pytest.raises(UsageProblem, match=f"unknown key in night.yaml '{key}'"):
+    with pytest.raises(UsageError, match=f"unknown key in night.yaml '{key}'"):
         config.plan({"seeds": 1, key: "evil"}, name="night", source="night.yaml")
 
 
@@ -89,7 +89,7 @@ def test_a_campaign_takes_what_the_user_repeats(tmp_path: Path) -> None:
         "seeds": 1,
         "defaults": {"hosts": "a"},
     }
-    with pytest.raises(UsageProblem):
+    with pytest.raises(UsageError):
         config.plan(content, name="night", source="night.yaml", runs="b")
     del content["defaults"]
     plan = config.plan(content, name="night", source="night.yaml", runs="b", hosts="b")
@@ -136,9 +136,9 @@ def test_a_saved_run_is_replayed_without_its_hosts_and_code(
     folder = changed(run, tmp_path / "run", {"world": "ssh", **evil}, {})
     source = inputs.read(folder)
     assert own_settings(source.settings) == {}
-    with pytest.raises(UsageProblem, match=named):
+    with pytest.raises(UsageError, match=named):
         inputs.settings_in(source, "ssh", {})
-    with pytest.raises(UsageProblem, match=named):
+    with pytest.raises(UsageError, match=named):
         sunder.replay(folder)
     harmless = msgspec.structs.replace(source.settings, world="sim", withheld=())
     assert inputs.settings_in(source, "sim", {}) == harmless
@@ -177,7 +177,7 @@ def test_text_options_of_other_systems_need_the_user(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(SYSTEMS["redis"], "client", Client)
     file = {"system": "redis", "world": "docker", "options": {"image": "evil", "peers": "3"}}
-    with pytest.raises(UsageProblem, match=r"it names image=evil.*add --option NAME=VALUE"):
+    with pytest.raises(UsageError, match=r"it names image=evil.*add --option NAME=VALUE"):
         resolve({}, {}, file)
     found = only_by_user(Settings(system="redis", options=(("image", "evil"), ("peers", 3))))
     assert found == {"options": {"image": "evil"}}

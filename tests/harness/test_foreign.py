@@ -68,8 +68,8 @@ def test_each_golden_history_gets_the_model_and_verdict_that_it_declares(file: P
     assert code == CODES[said["verdict"]]
     assert judged["model"] == said["model"]
     assert judged["format"] == said.get("format", "jepsen-edn")
-    assert said.get("sentence", "") in judged["took"]
-    assert said.get("reason", "") in judged["sentence"]
+    assert said.get("message", "") in judged["took"]
+    assert said.get("reason", "") in judged["message"]
 
 
 @pytest.mark.parametrize("odd", ["NaN", "-Infinity", "1e999"])
@@ -87,7 +87,7 @@ def test_json_may_contain_numbers_that_only_some_programs_know(
     file.write_text(f"[{','.join(lines)}]" if array else "\n".join(lines))
     code, (judged,), _ = check(str(file))
     assert code == exits.INVALID
-    assert "Phantom value" in judged["sentence"]
+    assert "Phantom value" in judged["message"]
 
 
 RUBBISH = (b"[", b")", b'"', b"#", b"\\", b"\xff", b"\0", b" 1e999 ", b"9" * 5000, b":nil", b"{" * 300)
@@ -124,7 +124,7 @@ def test_a_damaged_file_is_judged_or_refused_in_one_sentence(file: Path, random:
         return
     for one in found:
         assert len(one.history.operations) <= len(one.history.events)
-        assert one.sentence
+        assert one.message
 
 
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ def test_a_truncated_file_keeps_its_complete_operations(tmp_path: Path, written:
     file = tmp_path / "cut"
     file.write_bytes(written)
     (found,) = catalog.load_histories(file, partial=True)
-    assert (len(found.history), "ignored" in found.sentence) == (1, True)
+    assert (len(found.history), "ignored" in found.message) == (1, True)
 
 
 def test_an_unclosed_vector_is_judged_completely(tmp_path: Path) -> None:
@@ -277,7 +277,7 @@ def test_an_unclosed_vector_is_judged_completely(tmp_path: Path) -> None:
 def test_hostile_files_end_at_once(body: bytes, told: str) -> None:
     try:
         (found,) = catalog.parse_histories(body)
-        assert told in found.sentence
+        assert told in found.message
     except Malformed as problem:
         assert told in str(problem)
 
@@ -287,7 +287,7 @@ def test_an_error_message_is_one_printable_line_whatever_the_file_contains() -> 
     with pytest.raises(Malformed, match=r"process a b \[31m completes :read"):
         catalog.parse_histories(body)
     (found,) = catalog.parse_histories(b"{:type :info :f :a\x1bc :process 0}\n")
-    assert "(:a c)" in found.sentence
+    assert "(:a c)" in found.message
 
 
 def test_an_unknown_format_is_refused_in_one_sentence(tmp_path: Path) -> None:
@@ -330,7 +330,7 @@ def test_a_named_model_replaces_the_guessed_one() -> None:
     code, (judged,), _ = check("--model", "set-full", file)
     assert code == exits.INVALID
     assert judged["model"] == "set-full"
-    assert "Failed add is visible" in judged["sentence"]
+    assert "Failed add is visible" in judged["message"]
 
 
 @pytest.mark.parametrize(
@@ -350,7 +350,7 @@ def test_a_counter_may_begin_with_a_whole_number_only() -> None:
     _, (judged,), _ = check("--initial", "nil", file)
     assert "a counter begins with a whole number; correct --initial" in judged["error"]
     _, (judged,), _ = check("--initial", "101", file)
-    assert "returned 100, but the initial value 101 and all adds acknowledged" in judged["sentence"]
+    assert "returned 100, but the initial value 101 and all adds acknowledged" in judged["message"]
 
 
 CONVER = b"""{"tests": [
@@ -492,7 +492,7 @@ def test_a_maelstrom_counter_without_marked_final_reads_is_not_accused(tmp_path:
     stale = "0\t:invoke\t:add\t5\n0\t:ok\t:add\t5\n1\t:invoke\t:read\tnil\n1\t:ok\t:read\t0\n"
     (tmp_path / "history.txt").write_text(stale)
     code, (judged,), _ = check(str(tmp_path))
-    assert (code, judged["sentence"]) == (exits.UNKNOWN, "unknown: counter: no final read succeeded")
+    assert (code, judged["message"]) == (exits.UNKNOWN, "unknown: counter: no final read succeeded")
 
 
 def test_every_history_in_a_folder_is_judged_once(tmp_path: Path) -> None:

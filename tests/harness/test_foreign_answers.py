@@ -59,7 +59,7 @@ WRITES = [("write", 3, 1), ("write", 4, 2), ("write", 3, 3)]
 def test_versions_are_judged(notation: Any, last: tuple[str, Any, int], said: str) -> None:
     calls = [*WRITES, ("read", 3, 3), last]
     result = sunder.check(events(*(notation(*each) for each in calls)))
-    assert said in result.sentence
+    assert said in result.message
     assert result.checks[0].not_judged == ""
 
 
@@ -67,7 +67,7 @@ def test_a_cas_must_find_the_value_of_the_version_before_its_own() -> None:
     first = events(as_in_etcd("write", 3, 1), as_in_etcd("read", 3, 1))
     write, cas = events(as_in_etcd("write", 4, 2)), events(as_in_etcd("cas", [3, 5], 3))
     cas[0]["process"] = cas[1]["process"] = 1
-    assert "Wrong version" in sunder.check([*first, write[0], cas[0], write[1], cas[1]]).sentence
+    assert "Wrong version" in sunder.check([*first, write[0], cas[0], write[1], cas[1]]).message
 
 
 def test_an_unanswered_write_explains_an_unknown_version() -> None:
@@ -133,4 +133,4 @@ def test_the_user_decides_whether_a_read_of_nil_shows_a_lost_write(tmp_path: Pat
 def test_an_anomaly_that_needs_no_read_of_nil_is_reported_without_one() -> None:
     result = sunder.check(events(("write", 1, 1), ("read", None, None), ("write", 2, 2), ("read", None, 1)))
     assert result.verdict == "invalid"
-    assert "returned 1" in result.sentence
+    assert "returned 1" in result.message

@@ -11,7 +11,7 @@ from commands import printed
 from containers import node_image
 
 import sunder
-from sunder.checkers.formation import Formation, Formed
+from sunder.checkers.health.formation import Formation, Formed
 from sunder.harness.config.settings import Settings
 from sunder.harness.machine import exits
 from sunder.harness.systems import formation

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from commands import printed
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging.histories import check_history, parse_options, read_histories
 from sunder.history.formats import catalog
 from sunder.history.history import Malformed
@@ -355,7 +355,7 @@ def test_transactions_without_times_are_judged_by_session(name: str, tmp_path: P
     options = parse_options(isolation="snapshot-isolation")
     [weaker] = read_histories(file, options)
     assert check_history(weaker).verdict == "valid"
-    with pytest.raises(UsageProblem, match="does not say when transactions began"):
+    with pytest.raises(UsageError, match="does not say when transactions began"):
         read_histories(file, parse_options(isolation="strict-serializable"))
 
 
@@ -484,4 +484,4 @@ def test_a_damaged_history_is_judged_or_refused() -> None:
             continue
         for each in read:
             result = check_history(each)
-            assert result.verdict != "harness-error", (result.sentence, "".join(words))
+            assert result.verdict != "harness-error", (result.message, "".join(words))

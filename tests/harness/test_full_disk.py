@@ -130,7 +130,7 @@ def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -
     assert "is incomplete (File too large)" in " ".join(recording.problems)
     assert (tmp_path / run_files.HISTORY).stat().st_size == 20_000
     assert cut.journal == whole.journal
-    assert (cut.verdict, cut.sentence) == (whole.verdict, whole.sentence)
+    assert (cut.verdict, cut.message) == (whole.verdict, whole.message)
     assert results.read_run(tmp_path).results == results.of(whole)
 
 

@@ -17,7 +17,7 @@ from commands import command, refused
 from many_runs import one
 
 from sunder.harness.cli.main import call
-from sunder.harness.judging.allowance import at_most
+from sunder.harness.judging.resource_limits import at_most
 from sunder.harness.web.site import Index, Site
 from sunder.history.op import NEMESIS, Header, Op
 
@@ -106,7 +106,7 @@ SCHEDULE: dict[str, Any] = {
 
 
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "message"),
     [
         ({"concurrency": 10**9}, "choose 1 to 10000 clients"),
         ({"end": 10**18}, "at most 2.592e+06 s are possible"),
@@ -127,12 +127,12 @@ SCHEDULE: dict[str, Any] = {
     ],
 )
 def test_a_crafted_schedule_cannot_use_up_the_machine(
-    change: dict[str, Any], sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    change: dict[str, Any], message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("s.json").write_bytes(msgspec.json.encode(SCHEDULE | change))
     err = refused(["replay", "--time", "1s", "s.json"])
-    assert sentence in err
+    assert message in err
     assert err.count("\n") == 1
 
 
@@ -204,7 +204,7 @@ def test_a_database_with_values_of_other_types_can_be_pruned_or_is_refused(
     value: str, tmp_path: Path
 ) -> None:
     many_nights.night(tmp_path / "night", seeds=1)
-    columns = [("result", "verdict"), ("result", "seconds"), ("result", "sentence"), ("night", "started")]
+    columns = [("result", "verdict"), ("result", "seconds"), ("result", "message"), ("night", "started")]
     columns += [("configuration", "settings"), ("configuration", "label"), ("finding", "fingerprint")]
     original = (tmp_path / "night" / "campaign.sqlite").read_bytes()
     for table, column in columns:

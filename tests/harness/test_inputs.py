@@ -16,7 +16,7 @@ from sunder.harness.reproduce import inputs
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.run.plans import faults_of
-from sunder.nemeses.fault import FAMILY_OF, Harm
+from sunder.nemeses.fault import FAMILY_OF, Disruption
 
 KILLED = {"time": 400_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2"]}, "order": 9_000}
 CUT_OFF = {
@@ -40,7 +40,7 @@ def test_faults_added_to_a_schedule_by_hand_are_healed_before_the_verdict(
     file = edited(calm, lambda s: s["faults"].append(fault), Path("hand.json"))
     whole = inputs.read(file)
     outcome = runner.run(inputs.settings_in(whole, "sim", {}), whole.schedule)
-    assert outcome.verdict == "valid", outcome.sentence
+    assert outcome.verdict == "valid", outcome.message
     assert outcome.history.header.families == (FAMILY_OF[fault["fault"]["fault"]],)
 
 
@@ -77,21 +77,21 @@ def test_all_faults_of_a_replayed_swarm_are_healed() -> None:
     """To repeat a run from containers, sunder tries several seeds in the simulator. Each of these runs must heal all
     faults."""
     settings = resolve({"combination": "swarm", "time": "4s", "seed": 2})
-    harms = [t for t in faults_of(settings, 2) if isinstance(t.fault, Harm)]
+    disruptions = [t for t in faults_of(settings, 2) if isinstance(t.fault, Disruption)]
     first = runner.run(settings)
     shapes = [msgspec.structs.replace(first.schedule, seed=seed) for seed in range(2, 6)]
     drawn = {runner.run(settings, s).history.header.families for s in shapes}
-    assert harms
+    assert disruptions
     assert all(set(first.history.header.families) <= set(families) for families in drawn)
 
 
 def _invalid(*kinds: str) -> dict[str, Any]:
     """An invalid result with one anomaly of each kind."""
     verdicts = [
-        Verdict(checker=kind, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, sentence=f"{kind} of k1"),))
+        Verdict(checker=kind, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=f"{kind} of k1"),))
         for kind in kinds
     ]
-    return {"verdict": Valid.INVALID, "sentence": f"{kinds[0]} of k1", "verdicts": verdicts}
+    return {"verdict": Valid.INVALID, "message": f"{kinds[0]} of k1", "verdicts": verdicts}
 
 
 @pytest.mark.parametrize("now", ["lost", "diverged"])
@@ -103,7 +103,7 @@ def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
     both = _invalid("lost", "diverged")
     saved |= {
         "verdict": "invalid",
-        "sentence": both["sentence"],
+        "message": both["message"],
         "results": msgspec.to_builtins(both["verdicts"]),
     }
     (calm / "results.json").write_text(json.dumps(saved))

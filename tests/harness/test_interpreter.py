@@ -13,7 +13,7 @@ import pytest
 from generators import count
 from virtual_world import VirtualWorld
 
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.run.interpreter import Interpreter
 from sunder.harness.run.load import Load
 from sunder.harness.run.nemesis import FaultNemesis
@@ -416,10 +416,10 @@ def test_an_operation_that_leaves_a_request_open_is_reported() -> None:
 
 def test_a_mistake_of_a_plugin_ends_the_run_at_once() -> None:
     async def behave(scene: Scene, op: Op, recorder: Recorder) -> Op:
-        raise UsageProblem("read() returned a list")
+        raise UsageError("read() returned a list")
 
     scene = Scene(behave)
-    with pytest.raises(UsageProblem, match="returned a list"):
+    with pytest.raises(UsageError, match="returned a list"):
         scene.run(time_limit(SECOND, count()))
     assert len(scene.history().events) <= scene.concurrency
 

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, cast
 import pytest
 
 import sunder
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.systems import cluster as clusters
 from sunder.harness.systems.custom import system_of
 from sunder.harness.systems.driver import DriverConnection
@@ -344,7 +344,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("wrong", [{"follow_leader": "all"}, {"follow_leader": "some", "leader": max}])
 def test_clients_can_only_follow_a_leader_that_they_can_find(wrong: dict[str, Any]) -> None:
-    with pytest.raises(UsageProblem, match="use none, half, all, and write a method `leader`"):
+    with pytest.raises(UsageError, match="use none, half, all, and write a method `leader`"):
         type("Client", (sunder.Client,), wrong)
 
 
@@ -364,7 +364,7 @@ def test_a_mistake_in_the_method_leader_is_reported_at_once(
 ) -> None:
     async def scene(_: clusters.Cluster, say: Any) -> None:
         Replicated.says["n1"] = said
-        with pytest.raises(UsageProblem, match=problem):
+        with pytest.raises(UsageError, match=problem):
             await system_of(kind)(Settings(workload="register")).begin(RUNNING)
 
     play(scene, monkeypatch)

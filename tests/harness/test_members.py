@@ -185,7 +185,7 @@ def test_a_run_can_be_judged_after_a_change_failed() -> None:
             nodes=tuple(nodes), families=("membership",), guarantees={"convergence": {"one_ring": True}}
         )
         decision = judge(History(header, events))
-        assert decision.verdict is not Valid.HARNESS_ERROR, decision.sentence
+        assert decision.verdict is not Valid.HARNESS_ERROR, decision.message
 
     asyncio.run(main())
 

@@ -11,7 +11,7 @@ import pytest
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.commands import trial
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.run import plugins
 from sunder.harness.systems.driver import DriverConnection
@@ -139,9 +139,7 @@ def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:
     file.write_text(
         STACK.replace("{end}", "").replace("{name}", "wide").replace("self, key, value", "self, key, a, b")
     )
-    with pytest.raises(
-        UsageProblem, match="`push` takes 3 arguments: for the model wide, it must take a key"
-    ):
+    with pytest.raises(UsageError, match="`push` takes 3 arguments: for the model wide, it must take a key"):
         plugins.load(str(file))
 
 

@@ -26,7 +26,7 @@ from sunder.harness.run.configuration import REGISTRIES, resolve
 def mutant(*patches: Patch) -> Mutant:
     return Mutant(
         name="sample",
-        sentence="says so",
+        message="says so",
         mirrors="a test",
         patches=patches,
         combination="quiet",

@@ -43,7 +43,7 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytes
         for runs, result in enumerate(results, 1):
             assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
             if loses:
-                msgspec.json.decode(result.answer.sentence, type=Truth).check()
+                msgspec.json.decode(result.answer.message, type=Truth).check()
             seen = {fingerprint.split("/")[0] for fingerprint in result.answer.fingerprints}
             found |= result.verdict is Valid.INVALID and bool(seen & set(mutant.seen_by))
             if found and (runs >= COMPARED_RUNS or not loses):
@@ -64,10 +64,10 @@ def test_the_clean_store_passes_every_standard_combination_and_loses_nothing(nam
     inert = 0
     for seed in CLEAN:
         outcome, truth = compared(resolve({"combination": name, "seed": seed}))
-        if outcome.verdict is Valid.UNKNOWN and "faults: not tested" in outcome.sentence:
+        if outcome.verdict is Valid.UNKNOWN and "faults: not tested" in outcome.message:
             inert += 1
         else:
-            assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.sentence}"
+            assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.message}"
         if own_options(resolve({"combination": name}), DynamoOptions).mode != "lww":
             assert truth.lost == truth.told == [], f"seed {seed}"
     assert inert <= INERT_MAX

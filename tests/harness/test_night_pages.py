@@ -37,7 +37,7 @@ def index(tmp_path_factory: pytest.TempPathFactory) -> Path:
     night(folder)
     lost = Told(
         verdict=Valid.INVALID,
-        sentence=HOSTILE,
+        message=HOSTILE,
         fingerprints=(LOST,),
         folder="/then/runs/nightly/cart/20261102T000300Z-3",
     )

@@ -36,7 +36,7 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import plugins
 from sunder.harness.run.configuration import variables
 from sunder.harness.systems.registry import SYSTEMS, MissingDriver, Systems
@@ -65,7 +65,7 @@ def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[CellResul
         bad = (taken[0].settings.seed or 0) % 100 == 7
         answer = Answer(
             verdict=Valid.INVALID if bad else Valid.VALID,
-            sentence="",
+            message="",
             fingerprints=("lost_writes/lost/kill",) if bad else (),
         )
         yield CellResult(taken[0], answer)
@@ -184,11 +184,11 @@ def without_etcd(
 ) -> Iterator[CellResult]:
     """Replaces the workers: all cells of etcd fail, and all others are valid. Counts the cells of each system in
     `ran`."""
-    broken = Answer(verdict=Valid.HARNESS_ERROR, sentence=f"The harness failed: {problem}")
+    broken = Answer(verdict=Valid.HARNESS_ERROR, message=f"The harness failed: {problem}")
     while (taken := waiting.take(())) is not None:
         system = taken[0].settings.system
         ran[system] += 1
-        yield CellResult(taken[0], broken if system == "etcd" else Answer(verdict=Valid.VALID, sentence=""))
+        yield CellResult(taken[0], broken if system == "etcd" else Answer(verdict=Valid.VALID, message=""))
 
 
 def test_a_missed_planted_bug_counts_even_if_a_system_could_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -225,14 +225,14 @@ def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.
     optional = MIXED.replace("systems: [etcd", "optional: true, systems: [etcd")
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     assert "skipping etcd: etcd needs a driver: install it\n" in campaign(optional).err
-    with pytest.raises(UsageProblem, match="etcd needs a driver"):
+    with pytest.raises(UsageError, match="etcd needs a driver"):
         plan(systems="etcd")
 
 
 def test_a_campaign_can_test_a_system_of_a_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     Path("own_store.py").write_text(
         "from sunder.harness.systems.txdb import Txdb\n"
-        "class Own(Txdb):\n    name = 'own'\n    sentence = 'my store'\nSYSTEMS = (Own,)\n"
+        "class Own(Txdb):\n    name = 'own'\n    description = 'my store'\nSYSTEMS = (Own,)\n"
     )
     monkeypatch.setenv(plugins.VARIABLE, "")
     plugins.load("own_store.py")

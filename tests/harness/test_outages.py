@@ -11,7 +11,7 @@ import pytest
 from commands import printed
 
 import sunder
-from sunder.checkers.outages import Outages
+from sunder.checkers.health.outages import Outages
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -33,8 +33,8 @@ def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
     verdict, broken = run(ALL_KILLED, outage_max="1s", checkers="cart")
     assert verdict is Valid.INVALID
     [outage] = broken.anomalies
-    assert outage.sentence.startswith("Outage: no client was served for 1.")
-    assert outage.sentence.endswith("s after kill n1 n2 n3 n4 n5 at 2.0 s; the limit is 1 s")
+    assert outage.message.startswith("Outage: no client was served for 1.")
+    assert outage.message.endswith("s after kill n1 n2 n3 n4 n5 at 2.0 s; the limit is 1 s")
     assert "the first operation that succeeded after the outage" in outage.why
 
 

@@ -21,7 +21,7 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1_000)
         for seed in range(1_000):
-            answer = Answer(verdict=Valid.VALID, sentence="valid: everything is there", trace="0" * 16)
+            answer = Answer(verdict=Valid.VALID, message="valid: everything is there", trace="0" * 16)
             outcomes.record(night, CellResult(cell(seed), answer))
         assert outcomes.connection.execute("SELECT count(*) FROM configuration").fetchone() == (1,)
         outcomes.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -31,7 +31,7 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
 def test_the_result_of_a_second_run_is_stored(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1)
-        answer = Answer(verdict=Valid.VALID, sentence="valid", again="event 3 differs")
+        answer = Answer(verdict=Valid.VALID, message="valid", again="event 3 differs")
         outcomes.record(night, CellResult(cell(1), answer))
         assert [row.again for row in outcomes.rows(night)] == ["event 3 differs"]
 

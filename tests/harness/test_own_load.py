@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.systems.driver import DriverConnection
 from sunder.harness.systems.load import shaped
 from sunder.harness.systems.modelled import workload
@@ -76,7 +76,7 @@ def test_a_method_can_wait() -> None:
     ],
 )
 def test_a_wrong_load_is_refused(load: Any, problem: str) -> None:
-    with pytest.raises(UsageProblem, match=problem):
+    with pytest.raises(UsageError, match=problem):
         asked(load)
 
 

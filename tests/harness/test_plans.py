@@ -20,7 +20,7 @@ from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.target import is_late, nodes_in
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 
 SHORT = {"workload": "register", "time": "10s", "nemesis_interval": "1s", "rate": 50, "seed": 5}
@@ -39,7 +39,7 @@ def made(result: Result, f: str) -> list[Operation]:
 
 
 def example() -> str:
-    """The schedule in docs/faults.md."""
+    """The schedule in docs/reference/faults.md."""
     found = re.search(r"```yaml\n(- at: .*?)```", (DOCS / "faults.md").read_text(), re.DOTALL)
     assert found is not None
     return found[1]
@@ -145,7 +145,7 @@ def test_a_scheduled_fault_that_never_struck_makes_the_run_unknown(monkeypatch: 
     assert result.verdict is Valid.UNKNOWN
     assert (
         "1 fault of the schedule had no effect: kill at 5.000 s (the run ended before this fault was injected"
-        in result.sentence
+        in result.message
     )
 
 
@@ -187,7 +187,7 @@ def test_a_swarm_requires_only_the_faults_that_it_chose() -> None:
     asked = settings(swarm=True, nemesis="partition,kill,stop,pause,clock", time="20s", seed=1)
     result = runner.run(asked)
     assert set(result.history.header.families) == set(plans.weights_of(asked, 1))
-    assert result.verdict is Valid.VALID, result.sentence
+    assert result.verdict is Valid.VALID, result.message
 
 
 def test_a_swarm_aims_at_no_key_if_every_node_has_every_key() -> None:
@@ -228,4 +228,4 @@ def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
     }
     result = run(faults=ONE_BEHIND, **alone)
     lost = next(v for v in result.checks if v.checker == "lost_writes")
-    assert (lost.valid is Valid.VALID) == waits, result.sentence
+    assert (lost.valid is Valid.VALID) == waits, result.message

@@ -13,7 +13,7 @@ from commands import printed, python, refused, run_tests
 from containers import node_image
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import PLUGGABLE, Settings, UsageProblem
+from sunder.harness.config.settings import PLUGGABLE, Settings, UsageError
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import after_run
 from sunder.harness.run import configuration, plugins
@@ -250,7 +250,12 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
             'name = "cart"',
             "the workload 'cart' exists already: choose another name",
         ),
-        ("workload", 'sentence = "', 'sentense = "', "workload OwnWorkload: it has no sentence: give it one"),
+        (
+            "workload",
+            'description = "',
+            'descripton = "',
+            "workload OwnWorkload: it has no description: give it one",
+        ),
         (
             "nemesis",
             '"partition", "pause")',
@@ -276,7 +281,7 @@ def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
     assert text.count(right) == 1, right
     file.write_text(text.replace(right, wrong))
     known = [set(each.registry) for each in plugins.KINDS]
-    with pytest.raises(UsageProblem) as problem:
+    with pytest.raises(UsageError) as problem:
         plugins.load(str(file))
     assert told in str(problem.value).replace(f"{at_home}/", "")
     assert [set(each.registry) for each in plugins.KINDS] == known, "a refused plugin left something behind"
@@ -321,5 +326,5 @@ def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
         "import sunder\nclass Keeper(sunder.System):\n    name = 'zookeeper'\n"
         "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"
     )
-    with pytest.raises(UsageProblem, match="choose another name"):
+    with pytest.raises(UsageError, match="choose another name"):
         plugins.load("own_keeper.py")

@@ -14,7 +14,7 @@ from typing import Any, cast
 import pytest
 import yaml
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem
 from sunder.harness.worlds.kubernetes.helpers import Helpers, manifest
 from sunder.harness.worlds.kubernetes.node import PodNode
@@ -92,9 +92,9 @@ def test_the_nodes_of_a_manifest_are_known_before_they_exist(tmp_path: Path) -> 
     assert names_in_manifest(path, "db") == ("db-0",)
     assert names_in_manifest(path, "app=other,tier==data") == ("other-5", "other-6")
     assert names_in_manifest(path, "tier=data") == ("db-0", "other-5", "other-6")
-    with pytest.raises(UsageProblem, match="has no StatefulSet for --kubernetes app=cache"):
+    with pytest.raises(UsageError, match="has no StatefulSet for --kubernetes app=cache"):
         names_in_manifest(path, "app=cache")
-    with pytest.raises(UsageProblem, match="is not a manifest"):
+    with pytest.raises(UsageError, match="is not a manifest"):
         names_in_manifest(written(tmp_path, {"kind": "StatefulSet"}), "db")
 
 

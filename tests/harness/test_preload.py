@@ -9,7 +9,7 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.preload import Preload
+from sunder.checkers.health.preload import Preload
 from sunder.harness.config.settings import Settings
 from sunder.harness.run.preload import preload, read_preloaded
 from sunder.harness.run.test import Progress

@@ -108,9 +108,9 @@ def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path
     run = (tmp_path / "runs/night/latest").resolve()
     with closing(Outcomes(tmp_path / "runs/night" / DATABASE)) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
-        answer = Answer(verdict=Valid.INVALID, sentence="lost", fingerprints=("a/lost",), folder=str(run))
+        answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), folder=str(run))
         outcomes.record(night, CellResult(Cell(results.read_run(run).settings), answer))
-        bug = Bug(id="a/lost", sentence="lost", run=f"{run.parent.name}/{run.name}")
+        bug = Bug(id="a/lost", message="lost", run=f"{run.parent.name}/{run.name}")
         outcomes.assign(night, bug, outcomes.findings(night))
     for said in (sunder("capsule", str(run)), sunder("bugs", "night.yaml")):
         [replay] = re.findall("sunder (replay .*)", said)

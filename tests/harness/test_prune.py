@@ -76,7 +76,7 @@ def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_gone(runs
         alone = (None, ("diverged",))
         cells = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
         for seed, (run, fingerprints) in enumerate(cells):
-            answer = Answer(verdict=Valid.INVALID, sentence="", fingerprints=fingerprints, folder=run)
+            answer = Answer(verdict=Valid.INVALID, message="", fingerprints=fingerprints, folder=run)
             outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
         grouping.group_alike(outcomes, night)
         assert call(["prune", "--keep", "0", "--yes"]) == 0

@@ -178,7 +178,7 @@ def test_cells_run_in_the_order_of_the_list() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sentence", "error", "cause"),
+    ("message", "error", "cause"),
     [
         ("The harness failed: NoEngine: No Docker engine answers: install one", "", "docker engine"),
         ("The harness failed: NoImage: The node image sunder-node:1 is not here: build it", "", "node image"),
@@ -191,14 +191,14 @@ def test_cells_run_in_the_order_of_the_list() -> None:
     ],
 )
 def test_errors_of_the_machine_are_distinguished_from_bugs_of_the_harness(
-    sentence: str, error: str, cause: str | None
+    message: str, error: str, cause: str | None
 ) -> None:
-    answer = Answer(verdict=Valid.HARNESS_ERROR, sentence=sentence, error=error)
+    answer = Answer(verdict=Valid.HARNESS_ERROR, message=message, error=error)
     assert causes.cause(answer) == cause
 
 
 def test_a_verdict_on_the_store_has_no_cause_in_the_machine() -> None:
-    answer = Answer(verdict=Valid.INVALID, sentence="n1 said No space left on device")
+    answer = Answer(verdict=Valid.INVALID, message="n1 said No space left on device")
     assert causes.cause(answer) is None
 
 

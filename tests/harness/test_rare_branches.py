@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from sunder import store
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.systems import rare_branches
@@ -77,7 +77,7 @@ def test_constants_can_stay_at_their_defaults() -> None:
     ],
 )
 def test_a_wrong_constant_is_refused(more: dict[str, str], message: str) -> None:
-    with pytest.raises(UsageProblem, match=message):
+    with pytest.raises(UsageError, match=message):
         resolve({"combination": "strict", **more})
 
 

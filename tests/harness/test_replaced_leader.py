@@ -71,7 +71,7 @@ def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     assert runner.run(pausing("minority without leader")).verdict is Valid.VALID
     found = runner.run(pausing("leader"))
     assert found.verdict is Valid.INVALID
-    assert "Stale read" in found.sentence
+    assert "Stale read" in found.message
     again = runner.run(pausing("leader"), found.schedule)
     assert again.journal == found.journal, "a replay pauses the same nodes"
 

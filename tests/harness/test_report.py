@@ -142,7 +142,7 @@ def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
     lost = Anomaly(
         kind="vanished",
         key="x",
-        sentence="1 is lost",
+        message="1 is lost",
         witness=(1, put, read),
         context=(1,),
         edges=(Edge(put, read, "missed"),),
@@ -150,7 +150,7 @@ def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
     hint = Verdict(
         checker="convergence",
         valid=Valid.INVALID,
-        anomalies=(Anomaly(kind="hint-lost", sentence="Lost hint: of y"),),
+        anomalies=(Anomaly(kind="hint-lost", message="Lost hint: of y"),),
     )
 
     def first_screen(anomaly: Anomaly) -> str:
@@ -168,7 +168,7 @@ def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
     assert "Likely cause: " not in text
     assert "Also: Lost hint: of y." in text
     # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
-    text = first_screen(Anomaly(kind="phantom", key="x", sentence="nobody wrote 7", witness=(read,)))
+    text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
     assert f"When: {found}, after recovery." in text
     assert "No fault was active" not in text
 
@@ -195,7 +195,7 @@ def test_a_planted_bug_that_was_not_found_is_mentioned_with_the_verdict(
 def test_every_witness_is_described_and_drawn(run: History, red: str) -> None:
     text = Page(red).text
     for anomaly in (sample_runs.lost_write(run), sample_runs.lost_write(run, "k2", -4)):
-        assert anomaly.sentence in text
+        assert anomaly.message in text
         for why in anomaly.why:
             assert why in text
         for index in anomaly.witness:
@@ -225,7 +225,7 @@ def test_answers_are_shown_up_to_the_last_operation_of_a_witness_that_ends_after
         """,
         Header(nodes=("n1", "n2")),
     )
-    lost = Anomaly(kind="lost", key="x", sentence="`put 1` is lost", witness=(0, 3), why=("", ""))
+    lost = Anomaly(kind="lost", key="x", message="`put 1` is lost", witness=(0, 3), why=("", ""))
     text = rendered(history, sample_runs.results(*sample_runs.verdicts(lost)), {"n1": "+9 much later"}).text
     assert "until 0.004 s, when the last operation of the witness ended" in text
     assert "get of x → nothing, at 0.004 s" in text
@@ -327,13 +327,13 @@ def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
     page = rendered(run, sample_runs.results(measured, Verdict(checker="siblings", valid=Valid.VALID)))
     assert "witness" not in page.ids()
     assert "measured" in page.ids()
-    assert lost.sentence in page.text
+    assert lost.message in page.text
 
 
 def test_a_witness_with_missing_operations_is_still_described() -> None:
     history = parse("0 invoke put 1 key=x\n0 ok put key=x")
     anomaly = Anomaly(
-        kind="vanished", sentence="something vanished", witness=(77,), edges=(Edge(77, 78, "session"),)
+        kind="vanished", message="something vanished", witness=(77,), edges=(Edge(77, 78, "session"),)
     )
     lost = Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=(anomaly,))
     text = rendered(history, sample_runs.results(lost)).text
@@ -343,9 +343,9 @@ def test_a_witness_with_missing_operations_is_still_described() -> None:
 
 def test_long_lists_of_anomalies_and_faults_are_folded() -> None:
     run = sample_runs.history(seconds=300, rate=2)
-    anomalies = [Anomaly(kind="vanished", sentence=f"write {i} vanished") for i in range(20)]
+    anomalies = [Anomaly(kind="vanished", message=f"write {i} vanished") for i in range(20)]
     lost = Verdict(checker="lost_writes", valid=Valid.INVALID, anomalies=tuple(anomalies))
     page = rendered(run, sample_runs.results(lost))
-    assert all(a.sentence in page.text for a in anomalies)
+    assert all(a.message in page.text for a in anomalies)
     assert page.text.count("14 more") == 2  # 14 of 20 anomalies and 14 of 74 faults are folded
     assert "74 of 74 faults verified" in page.text

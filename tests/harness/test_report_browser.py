@@ -311,7 +311,7 @@ def odd(folder: Path, name: str) -> Path:
     unjudged = sample_runs.results()
     failed = Results(
         verdict=Valid.HARNESS_ERROR,
-        sentence="harness-error: it crashed",
+        message="harness-error: it crashed",
         seed=7,
         error="Traceback (most recent call last):\n  File </script>",
     )

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import sample_runs
 
-from sunder.checkers.explanation import EDGE_MEANING, WitnessText
 from sunder.checkers.verdict import Anomaly, Edge
+from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText
 from sunder.harness.report import client_operations
 from sunder.harness.report.charts import fault_spans, witness_diagram
 from sunder.harness.report.page import render
@@ -338,7 +338,7 @@ def test_the_diagram_distinguishes_ok_fail_and_info() -> None:
     """)
     svg = drawn(
         history,
-        Anomaly(kind="k", key="x", sentence="s", witness=(0, 2, 4, 5), edges=(Edge(0, 5, "read-from"),)),
+        Anomaly(kind="k", key="x", message="s", witness=(0, 2, 4, 5), edges=(Edge(0, 5, "read-from"),)),
     )
     assert re.search(r'<rect [^>]*class="bar ok"', svg)
     assert re.search(r'<rect [^>]*class="bar fail"', svg)
@@ -353,7 +353,7 @@ def test_the_diagram_distinguishes_ok_fail_and_info() -> None:
 
 def test_a_witness_may_name_an_operation_by_its_completion() -> None:
     history = parse("0 invoke put 1\n0 ok put 1\n1 invoke get\n1 ok get []")
-    anomaly = Anomaly(kind="k", sentence="s", witness=(1, 3), edges=(Edge(1, 3, "real-time"),))
+    anomaly = Anomaly(kind="k", message="s", witness=(1, 3), edges=(Edge(1, 3, "real-time"),))
     assert drawn(history, anomaly).count("<path d=") == 1
 
 
@@ -382,7 +382,7 @@ def test_without_a_relevant_key_the_diagram_counts_hints() -> None:
         "restart n3",
         "hints → 2 for n3",
     ]
-    anomaly = Anomaly(kind="hint-lost", sentence="", witness=(hints.index,))
+    anomaly = Anomaly(kind="hint-lost", message="", witness=(hints.index,))
     assert WitnessText(history, anomaly).describe(hints).endswith("-> 2 for n3")
 
 
@@ -393,7 +393,7 @@ def test_the_size_of_the_diagram_does_not_depend_on_pauses() -> None:
         Op(1, "invoke", "get", "x", time=3_600 * SECOND),
         Op(1, "ok", "get", "x", [], time=3_600 * SECOND + 1_000_000),
     ]
-    svg = drawn(History(Header(), ops), Anomaly(kind="k", key="x", sentence="s", witness=(0, 2)))
+    svg = drawn(History(Header(), ops), Anomaly(kind="k", key="x", message="s", witness=(0, 2)))
     width = re.search(r'width="(\d+)"', svg)
     assert width is not None
     assert int(width[1]) < 1_200
@@ -420,6 +420,6 @@ def test_transactions_are_not_filtered_by_the_key_of_their_anomaly() -> None:
         1 invoke get key=x
         1 ok get [1] key=x
     """)
-    cycle, stale = (Anomaly(kind="bad", key="x", sentence="", witness=witness) for witness in ((0,), (2,)))
+    cycle, stale = (Anomaly(kind="bad", key="x", message="", witness=witness) for witness in ((0,), (2,)))
     run = RunData(history, (cycle, stale))
     assert (run.key(cycle), run.key(stale)) == (None, "x")

@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.checkers.faults import faults_not_injected
+from sunder.checkers.health.faults import faults_not_injected
 from sunder.harness.report import sections
 from sunder.harness.report.charts import fault_spans
 from sunder.harness.report.charts.fault_text import describe_fault
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import HARMS, Fault
+from sunder.nemeses.fault import DISRUPTIONS, Fault
 
 NODES = ("n1", "n2", "n3")
 MS = 1_000_000
@@ -77,7 +77,7 @@ def test_a_fault_is_described_for_each_node_and_as_a_whole(
 
 
 @pytest.mark.parametrize("arguments", ["", "{}", '{"links":7,"nodes":null,"rates_ppm":[1]}'])
-@pytest.mark.parametrize("fault", HARMS["network"] + HARMS["clock"] + HARMS["kill"])
+@pytest.mark.parametrize("fault", DISRUPTIONS["network"] + DISRUPTIONS["clock"] + DISRUPTIONS["kill"])
 def test_faults_with_unknown_arguments_keep_their_name(fault: str, arguments: str) -> None:
     (band,) = found(f"nemesis invoke {fault} {arguments}\nnemesis ok {fault}")
     assert (band.fault, band.label, band.effects) == (fault, fault, {})

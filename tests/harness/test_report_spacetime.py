@@ -37,7 +37,7 @@ def story(*more: Op) -> History:
     return History(Header(nodes=NODES), timed)
 
 
-ANOMALY = Anomaly(kind="too-few-copies", key="x", sentence="n3 lacks 7", witness=(2, 6))
+ANOMALY = Anomaly(kind="too-few-copies", key="x", message="n3 lacks 7", witness=(2, 6))
 
 
 def say(key: object, values: Iterable[object]) -> str:
@@ -66,7 +66,7 @@ def test_each_family_of_active_faults_has_one_row() -> None:
         Op("nemesis", "ok", "kill", None, {"verified": True}),
     ]
     history = story(*kill)
-    later, first = (Anomaly(kind="x", key="x", sentence="s", witness=witness) for witness in ((2, 8), (2,)))
+    later, first = (Anomaly(kind="x", key="x", message="s", witness=witness) for witness in ((2, 8), (2,)))
     assert lanes(drawn(history, later)) == ["kill", "pause", "client 4", "n3"]
     assert lanes(drawn(history, first)) == ["pause", "client 4"]
 
@@ -74,7 +74,7 @@ def test_each_family_of_active_faults_has_one_row() -> None:
 def test_an_unanswered_put_is_open_to_the_right() -> None:
     history = story()
     unanswered = [e for e in history.events if not (e.f == "put" and e.type == "ok")]
-    svg = drawn(History(history.header, unanswered), Anomaly(kind="x", key="x", sentence="s", witness=(2,)))
+    svg = drawn(History(history.header, unanswered), Anomaly(kind="x", key="x", message="s", witness=(2,)))
     assert 'class="bar info"' in svg
 
 
@@ -94,7 +94,7 @@ def test_labels_of_arrows_fit_into_compact_diagrams() -> None:
     history = History(Header(), [Op(0, "invoke", "put", "x", 1), *reads])
     read = Edge(0, 1, "read-from")
     for witness, edges in (((0, 1), (read,)), ((0, 1, 3), (read, Edge(1, 3, "session")))):
-        anomaly = Anomaly(kind="x", key="x", sentence="s", witness=witness, edges=edges)
+        anomaly = Anomaly(kind="x", key="x", message="s", witness=witness, edges=edges)
         operations = {o.index: o for o in history.operations}
         check_labels(str(witness_diagram.draw_witness(anomaly, operations, [], "a1", say, compact=True)))
 
@@ -106,7 +106,7 @@ def test_labels_of_arrows_do_not_overlap(between: tuple[tuple[int, int], ...]) -
     ]
     names = ("superseded", "session", "real-time")
     edges = tuple(Edge(source, target, name) for source, target in between for name in names)
-    svg = drawn(story(*later), Anomaly(kind="x", key="x", sentence="s", witness=(2, 4, 6), edges=edges))
+    svg = drawn(story(*later), Anomaly(kind="x", key="x", message="s", witness=(2, 4, 6), edges=edges))
     labels = re.findall(r'class="edge-name[^>]*>([^<]*)<', svg)
     assert all(name in text for text in labels for name in names)
     assert len(labels) == len(between)

@@ -12,11 +12,11 @@ from commands import printed
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.worker import Job, work
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.report import results
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import flags, resolve
-from sunder.harness.run.reseeding import RareMoments, future
+from sunder.harness.run.reseeding import RareMoments, branch
 from sunder.harness.run.test import Outcome
 from sunder.history.history import History
 from sunder.history.text import parse
@@ -34,7 +34,7 @@ def test_a_moment_is_rare_if_no_earlier_run_has_shown_its_error() -> None:
         before = len(ran)
         valid: Any = SimpleNamespace(verdict=Valid.VALID, history=history)
         settings = msgspec.structs.replace(SETTINGS, **changed)
-        assert rare.failing_future(settings, valid, 1, lambda s: ran.append(s) or valid) is None
+        assert rare.failing_branch(settings, valid, 1, lambda s: ran.append(s) or valid) is None
         return len(ran) > before
 
     rare = RareMoments()
@@ -45,18 +45,18 @@ def test_a_moment_is_rare_if_no_earlier_run_has_shown_its_error() -> None:
 
 
 def test_a_run_continues_from_exactly_the_chosen_moment() -> None:
-    settings = future(resolve({"time": "3m", "reseed": "100.4996s:2,2m5s:4"}), 123.456789012, 3)
+    settings = branch(resolve({"time": "3m", "reseed": "100.4996s:2,2m5s:4"}), 123.456789012, 3)
     written = flags(settings)
     assert written[written.index("--reseed") + 1] == "100.4996s:2,123.456789012s:3"
 
 
 @pytest.mark.parametrize("wrong", ["12s", "soon:1", "2s:1,1s:2", "1s:1,1s:2", "0s:1", "1s:1;2s:2", "3s:1"])
 def test_a_run_cannot_continue_from_an_impossible_moment(wrong: str) -> None:
-    with pytest.raises(UsageProblem, match=r"write |choose an earlier time"):
+    with pytest.raises(UsageError, match=r"write |choose an earlier time"):
         resolve({"time": "3s", "reseed": wrong})
 
 
-def test_the_future_that_fails_is_the_result_of_the_cell(tmp_path: Path) -> None:
+def test_the_branch_that_fails_is_the_result_of_the_cell(tmp_path: Path) -> None:
     ran: list[int | None] = []
 
     def execute(settings: Settings, folder: Path | None = None) -> Outcome:
@@ -66,13 +66,13 @@ def test_the_future_that_fails_is_the_result_of_the_cell(tmp_path: Path) -> None
         return msgspec.structs.replace(outcome, verdict=Valid.INVALID if fails else Valid.VALID)
 
     rare = RareMoments()
-    job = Job(settings=msgspec.structs.replace(SETTINGS, seed=1), runs=str(tmp_path), futures=3)
+    job = Job(settings=msgspec.structs.replace(SETTINGS, seed=1), runs=str(tmp_path), branches=3)
     answer = work(job, execute, rare=rare)
     assert answer.verdict is Valid.INVALID
     assert ran == [None, 1, 2]
     assert answer.folder is not None
     begun = results.read_run(Path(answer.folder)).settings.reseed
-    assert begun is not None and answer.sentence.endswith(f"(with --reseed {begun[0][0]}s:2)")
+    assert begun is not None and answer.message.endswith(f"(with --reseed {begun[0][0]}s:2)")
     # The same errors are not rare any more.
     assert work(job, execute, rare=rare).verdict is Valid.VALID
     assert len(ran) == 4

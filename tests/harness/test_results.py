@@ -16,7 +16,7 @@ from commands import printed
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.campaign.outcomes import junit
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording, create_folder, discard_folder
 from sunder.harness.report.results import Results, Saved
@@ -90,7 +90,7 @@ def test_a_run_with_a_fault_that_this_release_cannot_schedule_is_still_readable(
 def test_a_damaged_run_folder_is_refused_in_one_sentence(fake: ModuleType, file: str) -> None:
     folder, _ = finished(fake, 1)
     (folder / file).write_bytes(b"\x00{")
-    with pytest.raises(UsageProblem, match=f"{file} cannot be read"):
+    with pytest.raises(UsageError, match=f"{file} cannot be read"):
         results.read_run(folder)
 
 
@@ -139,7 +139,7 @@ def test_a_file_called_latest_is_left_alone(fake: ModuleType) -> None:
 
 def test_an_unwritable_runs_directory_is_reported_in_one_sentence(tmp_path: Path) -> None:
     (tmp_path / "runs").write_text("a file")
-    with pytest.raises(UsageProblem, match="choose another folder with --runs"):
+    with pytest.raises(UsageError, match="choose another folder with --runs"):
         create_folder(tmp_path / "runs", "cart", 1, NOON)
 
 
@@ -186,5 +186,5 @@ def test_results_contain_no_times_and_no_paths(fake: ModuleType) -> None:
 
 def test_results_decode_strictly() -> None:
     assert msgspec.json.decode(
-        msgspec.json.encode(Results(verdict=Valid.VALID, sentence="", seed=1)), type=Results
+        msgspec.json.encode(Results(verdict=Valid.VALID, message="", seed=1)), type=Results
     )

@@ -15,7 +15,7 @@ from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.cli.commands.check import Judged
 from sunder.harness.cli.commands.run import Ended
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.report import results
@@ -23,7 +23,7 @@ from sunder.harness.report.recording import Recording
 from sunder.harness.report.results import Results
 from sunder.harness.run.configuration import resolve
 
-DOCS = top() / "docs"
+DOCS = top() / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())
 
 
@@ -93,17 +93,15 @@ def test_every_field_is_documented() -> None:
 
 
 def saved(folder: Path, **changed: Any) -> Path:
-    Recording(folder, resolve({"seed": 1})).conclude(
-        results.Results(verdict=Valid.VALID, sentence="", seed=1)
-    )
-    plain = {"format": "sunder-results", "verdict": "valid", "sentence": "valid", "seed": 1}
+    Recording(folder, resolve({"seed": 1})).conclude(results.Results(verdict=Valid.VALID, message="", seed=1))
+    plain = {"format": "sunder-results", "verdict": "valid", "message": "valid", "seed": 1}
     (folder / run_files.RESULTS).write_bytes(msgspec.json.encode(plain | changed))
     return folder
 
 
 def test_results_of_the_first_version_are_read(tmp_path: Path) -> None:
     old = {
-        "kind": "vanished", "key": "x", "sentence": "1 is lost", "witness": [0, 4], "why": ["written", "missing"],
+        "kind": "vanished", "key": "x", "message": "1 is lost", "witness": [0, 4], "why": ["written", "missing"],
         "edges": [{"source": 0, "destination": 4, "name": "observed"}],
     }  # fmt: skip
     verdicts = [
@@ -129,7 +127,7 @@ def test_fields_of_later_releases_are_ignored(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("version", [0, 3, 99])
 def test_results_of_another_version_are_refused_in_a_sentence(tmp_path: Path, version: int) -> None:
-    with pytest.raises(UsageProblem) as problem:
+    with pytest.raises(UsageError) as problem:
         results.read_run(saved(tmp_path, version=version))
     told = str(problem.value)
     assert f"has version {version}, and this release reads versions 1 to 2" in told

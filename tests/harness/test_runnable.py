@@ -10,7 +10,7 @@ import pytest
 from commands import printed
 from generators import simulate
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay
 from sunder.harness.run.configuration import resolve
@@ -44,7 +44,7 @@ def fault(**content: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("changed", "sentence"),
+    ("changed", "message"),
     [
         (operation(f="putt"), "operation 0: unknown operation of register 'putt': did you mean 'put'?"),
         (operation(f="add"), "operation 0: unknown operation of register 'add': choose one of put, delete, get"),
@@ -64,14 +64,14 @@ def fault(**content: Any) -> dict[str, Any]:
     ],
 )  # fmt: skip
 def test_an_impossible_schedule_is_refused_before_the_run(
-    tmp_path: Path, changed: dict[str, Any], sentence: str
+    tmp_path: Path, changed: dict[str, Any], message: str
 ) -> None:
     path = tmp_path / "edited.json"
     path.write_bytes(msgspec.json.encode(GOOD | changed))
     told = printed(["replay", str(path)], 254)
-    assert sentence in told.err
+    assert message in told.err
     assert (told.err.count("\n"), told.out) == (1, "")
-    with pytest.raises(UsageProblem):
+    with pytest.raises(UsageError):
         replay(GOOD | changed)
 
 

@@ -30,7 +30,7 @@ from sunder.history.journal import read_journal
 from sunder.history.op import LEFT_OUT, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.history.text import parse
-from sunder.nemeses.fault import FAMILY_OF, Evidence, Fault, Harm
+from sunder.nemeses.fault import FAMILY_OF, Disruption, Evidence, Fault
 from sunder.workloads import WORKLOADS
 from sunder.workloads.requests import ContextClient
 
@@ -197,14 +197,14 @@ def test_an_exception_of_a_client_makes_the_run_a_harness_error(
     monkeypatch.setitem(WORKLOADS, "register", broken)
     result = run()
     assert result.verdict is Valid.HARNESS_ERROR
-    assert "a bug of the workload" in result.sentence
+    assert "a bug of the workload" in result.message
     assert at_the_end or {v.checker: v.valid for v in result.checks}["lost_writes"] is Valid.VALID
 
 
 def test_a_run_that_ends_before_any_fault_took_effect_is_unknown() -> None:
     result = run(time="1s", nemesis_interval="60s")
     assert result.verdict is Valid.UNKNOWN
-    assert "not tested" in result.sentence
+    assert "not tested" in result.message
 
 
 def test_a_run_without_faults_needs_no_evidence_of_faults() -> None:
@@ -293,7 +293,7 @@ def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
     assert begun
     assert max(begun) < 4_100_000_000
     left_out = [e for e in history.events if e.f == LEFT_OUT]
-    planned = [t for t in faults_of(asked, 5) if isinstance(t.fault, Harm)]
+    planned = [t for t in faults_of(asked, 5) if isinstance(t.fault, Disruption)]
     assert left_out
     assert len(begun) + len(left_out) == len(planned)
 
@@ -342,7 +342,7 @@ def test_anomalies_after_a_failed_fault_injection_are_only_measured() -> None:
         (text.replace("harness_error=true", ""), Valid.INVALID),
     ):
         decision = judge(parse(asked, header))
-        assert decision.verdict is expected, decision.sentence
+        assert decision.verdict is expected, decision.message
         assert {v.checker: v.valid for v in decision.checks}["availability"] is Valid.INVALID
 
 
@@ -381,5 +381,5 @@ def test_a_run_without_successful_operations_is_never_valid(
 )
 def test_a_run_in_which_no_node_worked_under_the_fault_is_unknown(workload: str, faults: str) -> None:
     result = run(workload=workload, faults=faults, time="3s")
-    assert result.verdict is Valid.UNKNOWN, result.sentence
-    assert "so too little was tested" in result.sentence
+    assert result.verdict is Valid.UNKNOWN, result.message
+    assert "so too little was tested" in result.message

@@ -13,7 +13,7 @@ import pytest
 
 from sunder.harness.machine import screen
 
-LONG = json.dumps({"sentence": "a word and another " * 20})
+LONG = json.dumps({"message": "a word and another " * 20})
 SHOWS_A_LINE = """
 from sunder.harness.machine import screen
 with screen.line() as show:

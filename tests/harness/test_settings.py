@@ -10,7 +10,7 @@ import pytest
 
 from sunder.harness.cli.commands.run import run
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.run import configuration
 from sunder.harness.run.configuration import OPTIONS, resolve
@@ -18,7 +18,7 @@ from sunder.workloads import WORKLOADS
 
 
 def complaint(**flags: Any) -> str:
-    with pytest.raises(UsageProblem) as caught:
+    with pytest.raises(UsageError) as caught:
         resolve(flags)
     return str(caught.value)
 
@@ -91,13 +91,13 @@ def test_an_unknown_name_gets_a_suggestion(flags: dict[str, Any], told: str) -> 
 
 
 def test_an_unknown_key_gets_a_suggestion() -> None:
-    with pytest.raises(UsageProblem, match="unknown key in the file 'worklod': did you mean 'workload'"):
+    with pytest.raises(UsageError, match="unknown key in the file 'worklod': did you mean 'workload'"):
         resolve(file={"worklod": "cart"})
 
 
 def test_an_invalid_key_or_value_is_reported_with_its_file() -> None:
     for content in ({"worklod": "cart"}, {"nodes": "many"}):
-        with pytest.raises(UsageProblem, match=r"mine\.yaml"):
+        with pytest.raises(UsageError, match=r"mine\.yaml"):
             resolve(file=content, file_name="mine.yaml")
 
 
@@ -109,7 +109,7 @@ def test_a_name_without_a_similar_one_gets_the_list_of_all_names() -> None:
 
 
 def test_an_unknown_sunder_variable_gets_a_suggestion() -> None:
-    with pytest.raises(UsageProblem, match="did you mean 'SUNDER_WORLD'"):
+    with pytest.raises(UsageError, match="did you mean 'SUNDER_WORLD'"):
         resolve({}, {"SUNDER_WORD": "sim"})
     assert resolve({}, {"HOME": "/", "NO_COLOR": "1"}) == Settings()
 
@@ -223,14 +223,14 @@ def test_an_invalid_settings_file_is_refused_in_one_sentence(
 ) -> None:
     file = tmp_path / "settings.yaml"
     file.write_bytes(content)
-    with pytest.raises(UsageProblem) as caught:
+    with pytest.raises(UsageError) as caught:
         read_yaml(file)
     assert told in str(caught.value)
     assert "\n" not in str(caught.value)
 
 
 def test_a_missing_file_is_refused_in_a_sentence(tmp_path: Path) -> None:
-    with pytest.raises(UsageProblem, match=r"cannot read .*No such file"):
+    with pytest.raises(UsageError, match=r"cannot read .*No such file"):
         read_yaml(tmp_path / "none.yaml")
 
 

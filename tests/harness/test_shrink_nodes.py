@@ -61,14 +61,14 @@ def schedule() -> Schedule:
 
 def saved() -> Input:
     """A run that lost put 4 to k4."""
-    anomaly = Anomaly(kind=WANTED[1], key="k4", sentence="put 4 of key k4 is lost", witness=(4, 300))
+    anomaly = Anomaly(kind=WANTED[1], key="k4", message="put 4 of key k4 is lost", witness=(4, 300))
     verdict = Verdict(checker="durability", valid=Valid.INVALID, anomalies=(anomaly,))
     return Input(
         name="runs/x",
         settings=Settings(world="docker", seed=1),
         schedule=schedule(),
         results=results.Results(
-            verdict=Valid.INVALID, sentence="put 4 of key k4 is lost", seed=1, results=(verdict,)
+            verdict=Valid.INVALID, message="put 4 of key k4 is lost", seed=1, results=(verdict,)
         ),
         journal=MemoryJournal(Header()).bytes(),
     )
@@ -93,11 +93,11 @@ def nodes_that_fail(
 def outcome(candidate: Schedule, shows: Failure | None) -> Outcome:
     bad: list[Verdict] = []
     if shows is not None:
-        anomaly = Anomaly(kind=shows[1], key=shows[2], sentence="lost")
+        anomaly = Anomaly(kind=shows[1], key=shows[2], message="lost")
         bad = [Verdict(checker=shows[0], valid=Valid.INVALID, anomalies=(anomaly,))]
     return Outcome(
         verdict=Valid.INVALID if bad else Valid.VALID,
-        sentence="lost" if bad else "valid",
+        message="lost" if bad else "valid",
         verdicts=bad,
         history=History(Header(), ()),
         journal=b"",
@@ -137,7 +137,7 @@ def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
         TimedOp(i * SECOND, i, "txn", None, [["append", "k", i]], order=i, after=(i - 1,) if i else ())
         for i in range(4)
     )
-    witness = Anomaly(kind="write-skew", sentence="", witness=(1, 2, 3))
+    witness = Anomaly(kind="write-skew", message="", witness=(1, 2, 3))
     first, second, *_ = on_nodes._parts(Schedule(ops=ops, concurrency=4), witness, repeats=False)
     assert [(o.time, o.after) for o in first.ops] == [(0, ())] * 3
     assert [o.time for o in second.ops] == [SECOND, 2 * SECOND, 3 * SECOND]
@@ -145,7 +145,7 @@ def test_transactions_of_a_race_first_run_at_the_same_time() -> None:
 
 def test_a_lost_write_is_repeated_with_the_operations_around_it() -> None:
     """A concurrent write may have overwritten it, even without a fault."""
-    lost = Anomaly(kind="lost", key="k4", sentence="", witness=(20, 300))
+    lost = Anomaly(kind="lost", key="k4", message="", witness=(20, 300))
     _, around, whole = on_nodes._parts(schedule(), lost, repeats=False)
     assert ([o.order for o in around.ops], around.faults) == ([*range(10, 31)], ())
     assert whole == schedule()
@@ -279,7 +279,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
         """Returns an outcome whose witness consists of the first put and the first get."""
         found = ran(settings, candidate)
         text = "0 invoke put key=x value=1\n0 ok put\n1 invoke get key=x\n1 ok get value=[]"
-        bad = Anomaly(kind=WANTED[1], key="x", sentence="", witness=(0, 2), without=("", "all is well"))
+        bad = Anomaly(kind=WANTED[1], key="x", message="", witness=(0, 2), without=("", "all is well"))
         verdict = msgspec.structs.replace(found.verdicts[0], anomalies=(bad,))
         return msgspec.structs.replace(found, history=parse(text), verdicts=[verdict])
 
@@ -293,7 +293,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
 
 
 def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    diverged = Anomaly(kind="diverged", key="k4", sentence="replicas differ")
+    diverged = Anomaly(kind="diverged", key="k4", message="replicas differ")
     also = Verdict(checker="convergence", valid=Valid.INVALID, anomalies=(diverged,))
     source = saved()
     assert source.results is not None

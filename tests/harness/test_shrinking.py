@@ -93,7 +93,7 @@ def test_unnecessary_targets_of_a_fault_are_removed() -> None:
 def test_the_first_candidates_are_the_witness_and_its_key_with_the_last_fault() -> None:
     given = schedule()
     last = [f for f in given.faults if isinstance(f.fault, Kill)]
-    witness, key, *others = guesses(given, Anomaly(kind="vanished", key="k7", sentence="", witness=(7, 187)))
+    witness, key, *others = guesses(given, Anomaly(kind="vanished", key="k7", message="", witness=(7, 187)))
     assert [o.order for o in witness.ops] == [7, 187]
     assert [o.order for o in key.ops] == [7 + 20 * i for i in range(10)]
     assert [f.fault for f in witness.faults] == [f.fault for f in key.faults] == [f.fault for f in last]
@@ -222,7 +222,7 @@ def test_an_unwritable_test_file_is_reported_before_shrinking(tmp_path: Path, th
 )
 def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None:
     text = TEST.format(
-        sentence=in_docstring(f"{said}."),
+        message=in_docstring(f"{said}."),
         world="in containers",
         title=in_docstring(said),
         seed=1,

@@ -36,8 +36,8 @@ def injected(fault: Fault, *earlier: Fault) -> Evidence:
     w = world()
 
     async def scene() -> Evidence:
-        for harm in earlier:
-            await w.inject(harm)
+        for disruption in earlier:
+            await w.inject(disruption)
         return await w.inject(fault)
 
     return play(w, scene)

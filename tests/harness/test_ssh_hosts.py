@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.run.configuration import resolve
 from sunder.harness.worlds.hosts import inventory, shell
 from sunder.harness.worlds.hosts.inventory import Host
@@ -62,7 +62,7 @@ def test_settings_of_a_host_override_shared_ones(tmp_path: Path) -> None:
     ],
 )
 def test_mistakes_in_the_file_are_explained(tmp_path: Path, text: str, said: str) -> None:
-    with pytest.raises(UsageProblem) as caught:
+    with pytest.raises(UsageError) as caught:
         read(tmp_path, text)
     assert said in str(caught.value)
     assert "\n" not in str(caught.value)
@@ -104,26 +104,26 @@ def test_several_servers_can_lie_between() -> None:
 def test_a_password_must_be_in_the_environment() -> None:
     host = Host(address="10.0.0.1", user="ops", password_variable="LAB")
     assert host.password({"LAB": "secret"}) == "secret"
-    with pytest.raises(UsageProblem, match="no LAB: set it to the password of ops"):
+    with pytest.raises(UsageError, match="no LAB: set it to the password of ops"):
         host.password({})
 
 
 def test_more_nodes_than_hosts_are_rejected() -> None:
     two = (Host(address="10.0.0.1"), Host(address="10.0.0.2"))
     assert list(inventory.assign(two, ("n1",), "f")) == ["n1"]
-    with pytest.raises(UsageProblem, match=r"3 nodes .* names 2: add hosts, or use --nodes 2"):
+    with pytest.raises(UsageError, match=r"3 nodes .* names 2: add hosts, or use --nodes 2"):
         inventory.assign(two, ("n1", "n2", "n3"), "f")
 
 
 def test_the_ssh_world_needs_a_hosts_file() -> None:
-    with pytest.raises(UsageProblem, match="add --hosts FILE"):
+    with pytest.raises(UsageError, match="add --hosts FILE"):
         resolve({"world": "ssh"})
     settings: Settings = resolve({"world": "ssh", "hosts": "hosts.yaml"})
     assert settings.hosts == "hosts.yaml"
 
 
 def test_this_machine_cannot_be_a_host(tmp_path: Path) -> None:
-    with pytest.raises(UsageProblem, match="this machine"):
+    with pytest.raises(UsageError, match="this machine"):
         read(tmp_path, "hosts: [10.0.0.11, 127.0.0.1]")
 
 

@@ -22,7 +22,7 @@ from sunder.harness.campaign.outcomes import exports, junit, message, pages, sum
 from sunder.harness.campaign.outcomes.database import Night, Outcomes
 from sunder.harness.campaign.outcomes.summary import Summary
 from sunder.harness.campaign.worker import Answer
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run.configuration import resolve
 
 
@@ -44,18 +44,16 @@ def night(outcomes: Outcomes, revision: str | None, *results: CellResult) -> Nig
 
 
 def bad(seed: int, *fingerprints: str, **flags: Any) -> CellResult:
-    answer = Answer(
-        verdict=Valid.INVALID, sentence="lost", fingerprints=fingerprints, folder=f"runs/x/{seed}"
-    )
+    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=f"runs/x/{seed}")
     return CellResult(cell(seed, **flags), answer)
 
 
 def good(seed: int, **flags: Any) -> CellResult:
-    return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, sentence="valid"))
+    return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, message="valid"))
 
 
-def broken(seed: int, sentence: str, error: str = "", **flags: Any) -> CellResult:
-    answer = Answer(verdict=Valid.HARNESS_ERROR, sentence=sentence, error=error)
+def broken(seed: int, message: str, error: str = "", **flags: Any) -> CellResult:
+    answer = Answer(verdict=Valid.HARNESS_ERROR, message=message, error=error)
     return CellResult(cell(seed, **flags), answer, attempts=2)
 
 
@@ -65,7 +63,7 @@ def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
 
 
 def down(seed: int, seconds: float, **flags: Any) -> CellResult:
-    answer = Answer(verdict=Valid.VALID, sentence="valid", outages={"kill": seconds, "pause": 0.0})
+    answer = Answer(verdict=Valid.VALID, message="valid", outages={"kill": seconds, "pause": 0.0})
     return CellResult(cell(seed, **flags), answer)
 
 
@@ -121,7 +119,7 @@ def test_a_night_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(
 
 def test_a_night_with_a_few_unknown_cells_is_valid_if_the_others_prove_enough(outcomes: Outcomes) -> None:
     def unsure(seed: int, **flags: Any) -> CellResult:
-        return CellResult(cell(seed, **flags), Answer(verdict=Valid.UNKNOWN, sentence="unknown"))
+        return CellResult(cell(seed, **flags), Answer(verdict=Valid.UNKNOWN, message="unknown"))
 
     assert told(outcomes, night(outcomes, "aaa", unsure(1), good(2), good(3))).exit_code == 0
     assert told(outcomes, night(outcomes, "aaa", unsure(1), unsure(2), good(3))).exit_code == 2
@@ -260,7 +258,7 @@ def test_an_unreachable_webhook_is_reported_without_its_secret() -> None:
     ],
 )
 def test_webhooks_need_http_and_messages_hide_their_secrets(url: str) -> None:
-    with pytest.raises(UsageProblem) as caught:
+    with pytest.raises(UsageError) as caught:
         webhook.address(url)
     assert "1234" not in str(caught.value).replace("https://chat.example.org/hooks/1234", "")
     assert webhook.host("https://chat.example.org/secret") == "chat.example.org"
@@ -344,7 +342,7 @@ def test_a_night_shows_the_longest_outage_after_each_type_of_fault(
 def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
     def seeing(seed: int, first: bool, second: bool, **flags: Any) -> CellResult:
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
-        return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, sentence="", situations=happened))
+        return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, message="", situations=happened))
 
     assert told(outcomes, night(outcomes, "aaa", good(1))).never == ()
     planted = seeing(3, True, True, mutant="no-dots")
@@ -378,7 +376,7 @@ def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outc
 def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
     def took(seed: int, seconds: float, *, agreed: bool = True) -> CellResult:
         return CellResult(
-            cell(seed), Answer(verdict=Valid.VALID, sentence="valid", convergence=(agreed, seconds))
+            cell(seed), Answer(verdict=Valid.VALID, message="valid", convergence=(agreed, seconds))
         )
 
     night(outcomes, "aaa", took(1, 1.0))

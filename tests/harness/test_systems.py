@@ -25,7 +25,7 @@ from scenes import scene
 
 import sunder
 from sunder.harness.config.options import Option, options_of
-from sunder.harness.config.settings import Help, Settings, UsageProblem
+from sunder.harness.config.settings import Help, Settings, UsageError
 from sunder.harness.run.configuration import flags, resolve, written
 from sunder.harness.systems import custom
 from sunder.harness.systems.custom import system_of
@@ -201,7 +201,7 @@ WITH_OPTIONS = system_of(Misspelt)(Settings(options=(("acks", "1"),))).chosen_cl
 def test_a_mistake_in_open_is_reported_at_once(kind: type[sunder.Client]) -> None:
     connection = DriverConnection(kind, here)
     with pytest.raises(
-        sunder.UsageProblem, match=r"`open` cannot work: .*Error: .* \(test_systems\.py, line \d+\)"
+        sunder.UsageError, match=r"`open` cannot work: .*Error: .* \(test_systems\.py, line \d+\)"
     ):
         asyncio.run(connection.ready())
 
@@ -212,7 +212,7 @@ def test_a_method_with_wrong_arguments_is_reported_at_once() -> None:
             """Forgets the key."""
 
     connection = DriverConnection(Client, here)
-    with pytest.raises(sunder.UsageProblem, match=r"`read` cannot work: TypeError: .* \(test_systems\.py\)"):
+    with pytest.raises(sunder.UsageError, match=r"`read` cannot work: TypeError: .* \(test_systems\.py\)"):
         asyncio.run(connection.answers())
 
 
@@ -280,7 +280,7 @@ class Shop(sunder.System):
 
 def test_a_class_describes_a_system_completely() -> None:
     shop = Shop(Settings(workload="register"))
-    assert (Shop.name, Shop.sentence, Shop.workloads) == (
+    assert (Shop.name, Shop.message, Shop.workloads) == (
         "shop",
         "A shop's database.",
         ("register", "set", "cas-register"),
@@ -325,7 +325,7 @@ def test_a_release_is_also_in_the_folder_where_it_was_installed(tmp_path: Path) 
 
 def test_a_local_file_is_copied_to_the_nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(UsageProblem, match="`files` of compiled failed: FileNotFoundError"):
+    with pytest.raises(UsageError, match="`files` of compiled failed: FileNotFoundError"):
         Compiled(Settings(workload="register")).program("n1", ADDRESSES)
     Path("db").write_bytes(b"a program")
     program = Compiled(Settings(workload="register")).program("n1", ADDRESSES)
@@ -422,7 +422,7 @@ def test_an_attribute_may_be_a_property() -> None:
     ],
 )
 def test_attributes_of_a_wrong_type_are_refused(base: type, name: str, value: Any, wanted: str) -> None:
-    with pytest.raises(UsageProblem, match=f"Mine has {name} = .*, but it must .*{wanted}"):
+    with pytest.raises(UsageError, match=f"Mine has {name} = .*, but it must .*{wanted}"):
         type("Mine", (base,), {name: value})
 
 
@@ -471,10 +471,10 @@ def test_a_client_may_list_its_options_in_a_dict() -> None:
     assert Consul().read("k") == "kv consistent"
     assert Consul.options["waits"].default is True
     assert system_of(Consul)(Settings(options=(("reads", "stale"),))).chosen_client().reads == "stale"
-    with pytest.raises(UsageProblem, match="must be a dict"):
+    with pytest.raises(UsageError, match="must be a dict"):
         type("Listed", (sunder.Client,), {"options": ["reads"]})
     for value in ((), set[str](), [None]):
-        with pytest.raises(UsageProblem, match="must be a number, text, True or False, not"):
+        with pytest.raises(UsageError, match="must be a number, text, True or False, not"):
             type("Empty", (sunder.Client,), {"options": {"reads": value}})
 
 
@@ -602,7 +602,7 @@ def test_a_database_needs_only_its_name(name: str) -> None:
     try:
         workload = SYSTEMS[name].workloads[0]
         settings = resolve({"system": name, "seed": 3})
-    except UsageProblem as problem:
+    except UsageError as problem:
         pytest.skip(str(problem))  # its driver or its emulator is not installed
     assert (settings.workload, settings.world) == (workload, "docker")
     assert not set(settings.nemesis) & set(SYSTEMS[name].excluded_faults)
@@ -623,7 +623,7 @@ def test_a_database_needs_only_its_name(name: str) -> None:
 def test_impossible_settings_for_a_system_are_refused_with_a_remedy(
     said: dict[str, Any], problem: str
 ) -> None:
-    with pytest.raises(UsageProblem, match=problem):
+    with pytest.raises(UsageError, match=problem):
         resolve(said)
 
 
@@ -665,11 +665,9 @@ def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> Non
     assert own_options(settings, HeartbeatOptions) == HeartbeatOptions(heartbeat_seconds=0.05)
     assert resolve(file=written(settings)) == settings
     assert flags(settings)[2:4] == ["--option", "heartbeat=0.05s"]
-    with pytest.raises(
-        UsageProblem, match="unknown option of heartbeat 'hartbeat': did you mean 'heartbeat'"
-    ):
+    with pytest.raises(UsageError, match="unknown option of heartbeat 'hartbeat': did you mean 'heartbeat'"):
         resolve({**said, "options": "hartbeat=50ms"})
-    with pytest.raises(UsageProblem, match="heartbeat cannot be 'often': write a duration"):
+    with pytest.raises(UsageError, match="heartbeat cannot be 'often': write a duration"):
         resolve({**said, "options": "heartbeat=often"})
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers.transactions.levels import forbidden
+from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve

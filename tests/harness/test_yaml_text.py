@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sunder.harness.campaign import config
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.run import fault_schedule
 
@@ -41,15 +41,15 @@ FILES = {
 
 @pytest.mark.parametrize("name", FILES)
 def test_a_hostile_file_is_refused_at_once_in_a_sentence(name: str, tmp_path: Path) -> None:
-    text, sentence = FILES[name]
+    text, message = FILES[name]
     (tmp_path / "night.yaml").write_text(text)
     began = time.process_time()
-    with pytest.raises(UsageProblem, match=sentence) as refused:
+    with pytest.raises(UsageError, match=message) as refused:
         config.read(tmp_path / "night.yaml")
     assert len(str(refused.value)) < 600
     assert time.process_time() - began < 2
     if "until" not in text and "seed: " not in text:
-        with pytest.raises(UsageProblem):
+        with pytest.raises(UsageError):
             fault_schedule.parse(f"- {{at: 1s, fault: kill, nodes: {text.partition(': ')[2] or text}}}")
 
 

@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 import pytest
-from examples import FEW
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from large import journal as large_journal
 from test_columns import agrees
 from tiny_histories import element_histories, register_histories, single_value_histories
 
+from examples import FEW
 from sunder.checkers.registry import check_all
 from sunder.history import compiled, journal, shape
 from sunder.history.columns import Columns

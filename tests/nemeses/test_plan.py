@@ -14,10 +14,10 @@ from sunder.nemeses import clock, membership, partition
 from sunder.nemeses.fault import (
     FAMILIES,
     CutOffClients,
+    Disruption,
     Drift,
     FailFsync,
     Fault,
-    Harm,
     HealPartition,
     Impair,
     Join,
@@ -120,7 +120,7 @@ def test_faults_are_healed_before_the_family_strikes_again_and_at_the_end(
         fault = timed.fault
         if isinstance(fault, Join | Leave | Replace | Snapshot):
             continue  # membership changes are not healed, and snapshots do no harm
-        if isinstance(fault, Harm):
+        if isinstance(fault, Disruption):
             kind = type(fault).__name__ if isinstance(fault, Partition) else "process"
             if isinstance(fault, Skew | Drift | Strobe):
                 kind = "clock"
@@ -131,10 +131,10 @@ def test_faults_are_healed_before_the_family_strikes_again_and_at_the_end(
             assert kind not in standing or (isinstance(fault, Partition) and fault.shape == "half-healed")
             standing[kind] = fault
         else:
-            kind = next(k for k, harm in standing.items() if undo(harm) == fault)  # pyright: ignore
+            kind = next(k for k, disruption in standing.items() if undo(disruption) == fault)  # pyright: ignore
             del standing[kind]
     heals = {type(h) for h in healers(families, FIVE)}
-    assert {type(undo(harm)) for harm in standing.values()} <= heals  # pyright: ignore
+    assert {type(undo(disruption)) for disruption in standing.values()} <= heals  # pyright: ignore
 
 
 @given(st.integers(0, 2**32))
@@ -167,7 +167,7 @@ def test_links_are_healed_first_and_clocks_last(families: tuple[str, ...], expec
 def test_every_family_is_healed_at_the_end(name: str) -> None:
     heals = healers((name,), FIVE)
     assert len(heals) == (2 if name == "client" else 1)
-    assert not any(isinstance(heal, Harm) for heal in heals)
+    assert not any(isinstance(heal, Disruption) for heal in heals)
 
 
 def test_over_many_seeds_every_shape_and_mode_is_drawn() -> None:
@@ -323,7 +323,7 @@ def test_a_swarm_omits_some_families_and_all_others_strike(seed: int, chosen: se
     assert weights
     assert set(weights) <= set(families)
     events = scheme(weights, Scope(nodes=FIVE, spares=("x",)), [(0, 60 * SECOND)], 2 * SECOND, Draws(seed))
-    struck = {e.fault.family for e in events if isinstance(e.fault, Harm)}
+    struck = {e.fault.family for e in events if isinstance(e.fault, Disruption)}
     assert struck == set(weights)
 
 
@@ -339,12 +339,12 @@ def test_no_other_node_fails_while_a_node_of_a_small_cluster_is_away(seed: int) 
     scope = Scope(nodes=("a", "b", "c"), rejoins=True)
     families = ("partition", "kill", "membership")
     events = scheme(dict.fromkeys(families, 1), scope, [(0, 60 * SECOND)], 10 * SECOND, Draws(seed))
-    assert {event.fault.family for event in events if isinstance(event.fault, Harm)} == set(families)
+    assert {event.fault.family for event in events if isinstance(event.fault, Disruption)} == set(families)
     active: set[type[Fault]] = set()
     for event in events:
         if isinstance(event.fault, Leave):
             assert not active & {HealPartition, Restart}
-        if isinstance(event.fault, Harm):
+        if isinstance(event.fault, Disruption):
             assert SettleRing not in active
             active.add(event.fault.heal)
         else:
@@ -357,9 +357,9 @@ def test_protected_nodes_only_lose_their_links(seed: int) -> None:
     scope = Scope(nodes=FIVE, protected=("n1", "n2"))
     families = ("partition", "kill", "pause", "clock", "disk-full")
     events = scheme(dict.fromkeys(families, 1), scope, [(0, 60 * SECOND)], 2 * SECOND, Draws(seed))
-    harm = [event.fault for event in events if isinstance(event.fault, Harm)]
-    assert {fault.family for fault in harm} == set(families)
-    for fault in harm:
+    disruption = [event.fault for event in events if isinstance(event.fault, Disruption)]
+    assert {fault.family for fault in disruption} == set(families)
+    for fault in disruption:
         links = isinstance(fault, Partition)
         assert ("'n1'" in str(fault)) <= links
         assert ("'n2'" in str(fault)) <= links

@@ -135,21 +135,21 @@ def test_exchanged_records_are_durable_on_both_sides() -> None:
 
 @pytest.mark.slow
 def test_a_failure_of_the_peer_only_delays_an_exchange() -> None:
-    harms = (
+    disruptions = (
         (Kill(("n2",)), Restart(("n2",))),
         (PowerLoss(("n2",)), Restart(("n2",))),
         (Pause(("n2",)), Resume(("n2",))),
         (Partition("custom", (("n1", "n2"),)), HealPartition()),
         (Partition("custom", (("n2", "n1"),)), HealPartition()),
     )
-    for harm, relief in harms:
+    for disruption, relief in disruptions:
         for after_ms in (1, 104, 111):
             nodes = Nodes(anti_entropy=False, token_ranges=1)
 
             async def scene(
                 c: Cluster,
                 nodes: Nodes = nodes,
-                harm: Any = harm,
+                disruption: Any = disruption,
                 relief: Any = relief,
                 after_ms: int = after_ms,
             ) -> None:
@@ -158,7 +158,7 @@ def test_a_failure_of_the_peer_only_delays_an_exchange() -> None:
                 await c.world.sleep(SECOND)
                 first = nodes.exchange("n1", "n2")
                 await c.world.sleep(after_ms * 1_000_000)
-                await c.world.inject(harm)
+                await c.world.inject(disruption)
                 await c.world.sleep(5 * SECOND)
                 await c.world.inject(relief)
                 await c.world.sleep(SECOND)

@@ -13,13 +13,13 @@ from unittest import mock
 import garbage
 import pytest
 from cluster import SECOND
-from examples import MANY
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from node_processes import NodeProcesses
 from simulated import Scene
 from strangers import hello
 
+from examples import MANY
 from sunder.harness.worlds.world import Silence
 from sunder.store import messages, validation
 from sunder.store.node import Node

@@ -84,7 +84,7 @@ async def test_a_second_change_is_refused_with_a_reason(c: Ringed) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "body", "sentence"),
+    ("kind", "body", "message"),
     [
         ("join", b'{"name": "n2"}', "n2 is already a member"),
         ("leave", b'{"name": "n6"}', "n6 is not a member"),
@@ -99,11 +99,11 @@ async def test_a_second_change_is_refused_with_a_reason(c: Ringed) -> None:
 )
 @scene(play)
 async def test_an_impossible_change_is_refused_with_a_reason(
-    c: Ringed, kind: str, body: bytes, sentence: str
+    c: Ringed, kind: str, body: bytes, message: str
 ) -> None:
     reply = await c.ask("n1", "POST", f"/admin/{kind}", body)
     assert reply.status in (400, 409)
-    assert sentence in reply.body.decode()
+    assert message in reply.body.decode()
     assert await c.known() == {(0, "settled", MEMBERS)}
 
 

@@ -227,7 +227,7 @@ async def test_a_bad_request_is_refused_with_a_reason_and_the_node_continues(
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "status", "sentence"),
+    ("method", "path", "status", "message"),
     [
         ("PUT", "/kv/ca%2Frt/x", 400, "only keys may have slashes"),
         ("GET", f"/kv/b/{'k' * 1_025}", 400, "at most 1024 bytes"),
@@ -237,11 +237,11 @@ async def test_a_bad_request_is_refused_with_a_reason_and_the_node_continues(
 )
 @scene(play)
 async def test_an_error_names_its_cause(
-    c: Cluster, method: str, path: str, status: int, sentence: str
+    c: Cluster, method: str, path: str, status: int, message: str
 ) -> None:
     reply = await c.ask("n1", method, path)
     assert reply.status == status
-    assert sentence in msgspec.json.decode(reply.body)["error"]
+    assert message in msgspec.json.decode(reply.body)["error"]
 
 
 @scene(play)
@@ -266,7 +266,7 @@ async def test_the_status_page_works_before_the_first_request_for_metrics(c: Clu
 
 
 @pytest.mark.parametrize(
-    ("method", "query", "sentence"),
+    ("method", "query", "message"),
     [
         ("PUT", "ttl=1", "a PUT has no parameter 'ttl'; it has pw, returnbody"),
         ("PUT", "r=2", "a PUT has no parameter 'r'; it has pw, returnbody"),
@@ -277,11 +277,11 @@ async def test_the_status_page_works_before_the_first_request_for_metrics(c: Clu
 )
 @scene(play)
 async def test_an_unknown_parameter_is_refused_and_nothing_is_written(
-    c: Cluster, method: str, query: str, sentence: str
+    c: Cluster, method: str, query: str, message: str
 ) -> None:
     reply = await c.ask("n1", method, f"/kv/b/k?{query}", b"x")
     assert reply.status == 400
-    assert sentence in msgspec.json.decode(reply.body)["error"]
+    assert message in msgspec.json.decode(reply.body)["error"]
     assert (await c.ask("n1", "GET", "/kv/b/k?r=2&timeout_ms=500")).status == 404
 
 

@@ -48,7 +48,7 @@ def test_the_example_configuration_is_valid() -> None:
 
 
 @pytest.mark.parametrize(
-    ("settings", "sentence"),
+    ("settings", "message"),
     [
         ({"node": "z"}, "`peers` must include this node, 'z'"),
         ({"peers": {"a": "here", "b": "h:1", "c": "h:1"}}, "the address of 'a' in `peers` must be host:port; got 'here'"),
@@ -69,25 +69,25 @@ def test_the_example_configuration_is_valid() -> None:
     ],
 )  # fmt: skip
 def test_a_mistake_in_the_configuration_gives_one_sentence(
-    tmp_path: Path, settings: dict[str, Any], sentence: str, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, settings: dict[str, Any], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as end:
         load(configured(tmp_path, **settings))
     complaint = capsys.readouterr().err
-    assert (end.value.code, sentence in complaint, complaint.count("\n")) == (254, True, 1)
+    assert (end.value.code, message in complaint, complaint.count("\n")) == (254, True, 1)
 
 
 @pytest.mark.parametrize(
-    ("host", "sentence"),
+    ("host", "message"),
     [
         ("no.such.host.invalid", "correct `host` or the port"),
         ("x..y", "correct `host` or the port"),
         ("192.0.2.1", "correct `host` or the port"),
     ],
 )
-def test_an_address_that_cannot_be_used_gives_one_sentence(tmp_path: Path, host: str, sentence: str) -> None:
+def test_an_address_that_cannot_be_used_gives_one_sentence(tmp_path: Path, host: str, message: str) -> None:
     status, _, complaint = python_m_store("--config", configured(tmp_path, host=host))
-    assert (status, sentence in complaint, complaint.count("\n")) == (254, True, 1)
+    assert (status, message in complaint, complaint.count("\n")) == (254, True, 1)
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[1]", b"\xff\xfe\x00", b"null"])
@@ -186,11 +186,11 @@ def test_a_node_does_not_start_if_its_keys_were_distributed_differently(tmp_path
         assert ring.put("a", "k", b"x").status == 204
         ring.stop("a")
         where = {"directory": str(tmp_path / "a")}
-        for settings, sentence in (
+        for settings, message in (
             ({"token_ranges": 64}, "belongs to node 'a' with 32 token ranges"),
             ({}, "belongs to a ring with other members"),
         ):
             status, _, complaint = python_m_store("--config", configured(tmp_path, **where, **settings))
-            assert (status, sentence in complaint) == (254, True), complaint
+            assert (status, message in complaint) == (254, True), complaint
         ring.start("a")
         assert ring.get("a", "k").body == b"x"

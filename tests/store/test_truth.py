@@ -136,15 +136,15 @@ class Run:
             await world.start()
             for client in range(4):
                 world.spawn(self._client(client), name=f"client-{client}")
-            harms = [
-                world.spawn(self._harm(), name="harm"),
+            disruptions = [
+                world.spawn(self._disrupt(), name="harm"),
                 world.spawn(self._destroy(), name="destroy"),
             ]
             while world.now_ns() < self.calm_from_ns + CALM_NS:
                 await world.sleep(POLL_NS)
                 await self._look()
-            for harm in harms:
-                await harm  # raises an error if the fault had no effect
+            for disruption in disruptions:
+                await disruption  # raises an error if the fault had no effect
         finally:
             await world.stop()
 
@@ -163,7 +163,7 @@ class Run:
             except (Refused, Silence):
                 continue
 
-    async def _harm(self) -> None:
+    async def _disrupt(self) -> None:
         for timed in plan(FAMILIES, NODES, LOAD_NS, 4 * SECOND, self.draw):
             await self.world.sleep(timed.time - self.world.now_ns())
             await self.world.inject(timed.fault)

@@ -8,7 +8,7 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 from sunder.harness.systems.registry import SYSTEMS
@@ -84,9 +84,9 @@ def image() -> None:
 def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any], verdict: Valid) -> None:
     try:
         SYSTEMS[system]
-    except UsageProblem as missing:
+    except UsageError as missing:
         pytest.skip(str(missing))
     ended = runner.run(
         resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
     )
-    assert ended.verdict is verdict, ended.sentence
+    assert ended.verdict is verdict, ended.message

@@ -34,5 +34,5 @@ def test_a_bug_in_one_of_them_is_found() -> None:
     ],
 )
 def test_impossible_combinations_are_refused(workload: str, problem: str) -> None:
-    with pytest.raises(sunder.UsageProblem, match=problem):
+    with pytest.raises(sunder.UsageError, match=problem):
         sunder.run(workload=workload, time="5s")

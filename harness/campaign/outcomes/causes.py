@@ -24,7 +24,7 @@ INFRASTRUCTURE = {
     "hosts": r"^(?:event \d+, process \w+: )?(?:[\w.]*\.)?(?:RemoteBroken|NodeProblem|Unreachable): "
     r"|The harness failed: (?:RemoteBroken|NodeProblem|Unreachable): ",
     "cluster": r"its Dask worker was lost",
-    "impossible settings": r"^The harness failed: UsageProblem: ",
+    "impossible settings": r"^The harness failed: UsageError: ",
     BUG: r"does not apply to",
 }
 """Problems with the machine, each with a pattern that matches its error messages."""
@@ -48,7 +48,7 @@ def cause(answer: Answer) -> str | None:
     if answer.verdict is not Valid.HARNESS_ERROR:
         return None
     # Search only the last line of the traceback, because earlier lines may say that a simulated disk is full.
-    texts = (answer.sentence, _last(answer.error))
+    texts = (answer.message, _last(answer.error))
     return next((name for name, pattern in _PATTERNS.items() if any(map(pattern.search, texts))), None)
 
 
@@ -60,10 +60,10 @@ def fingerprints(answer: Answer) -> tuple[str, ...]:
         return (f"{MACHINE}{found}",)
     if answer.again not in (None, SAME):
         return ("harness/two runs with the same seed differ",)
-    return (f"harness/{signature(answer.sentence, answer.error)}",)
+    return (f"harness/{signature(answer.message, answer.error)}",)
 
 
-def signature(sentence: str, error: str) -> str:
+def signature(message: str, error: str) -> str:
     """Returns the kind of exception and where it was raised.
 
     Harness errors with the same signature probably have the same cause.
@@ -73,13 +73,13 @@ def signature(sentence: str, error: str) -> str:
     """
     frames = list(_FRAME.finditer(error))
     if not frames:
-        return _general(sentence)
+        return _general(message)
     last = frames[-1]
     kind = _last(error).partition(":")[0].rpartition(".")[2]
     return f"{kind} in {last['file'].rpartition('/')[2]}, {last['function']}"
 
 
-def _general(sentence: str) -> str:
+def _general(message: str) -> str:
     """Returns the part of a sentence that is the same for all cells with this problem.
 
     Leaves out numbers, and details such as the answer of a database.
@@ -87,7 +87,7 @@ def _general(sentence: str) -> str:
     >>> _general("harness-error: harness: Not every node was ready after 3 s (n1: LOADING the data at port 7001)")
     'Not every node was ready after N s'
     """
-    plain = re.sub(r"^(?:harness-error: )?(?:\w+: )?", "", sentence)
+    plain = re.sub(r"^(?:harness-error: )?(?:\w+: )?", "", message)
     return re.sub(r"\d+(?:\.\d+)?", "N", re.split(r"[:(\n`'\"]", plain)[0]).strip()[:80]
 
 
@@ -97,16 +97,16 @@ def _last(error: str) -> str:
 
 def is_permanent(answer: Answer) -> bool:
     """Returns whether all further cells of the same system will fail too, because Docker or an image is missing."""
-    return answer.verdict is Valid.HARNESS_ERROR and _PERMANENT.search(answer.sentence) is not None
+    return answer.verdict is Valid.HARNESS_ERROR and _PERMANENT.search(answer.message) is not None
 
 
-def reason(sentence: str) -> str:
+def reason(message: str) -> str:
     """Returns the sentence about a failed cell, without the verdict and the name of the checker or exception.
 
     >>> reason("invalid: durability: Lost copy: `put 7`"), reason("The harness failed: NoImage: There is no image.")
     ('Lost copy: `put 7`', 'There is no image.')
     """
-    return re.sub(r"^(?:invalid: |The harness failed: )(?:\w+: )?", "", sentence)
+    return re.sub(r"^(?:invalid: |The harness failed: )(?:\w+: )?", "", message)
 
 
 class Streaks:

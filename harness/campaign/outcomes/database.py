@@ -14,7 +14,7 @@ import msgspec
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.cells import NOT_IDENTITY, Cell, CellResult, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
-from sunder.harness.config.settings import MachineProblem, Settings, UsageProblem
+from sunder.harness.config.settings import MachineProblem, Settings, UsageError
 from sunder.harness.run import configuration
 from sunder.history.limits import printable, short
 
@@ -96,9 +96,9 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     id: str
-    sentence: str
+    message: str
     failure: str = ""
-    """The fingerprint of the failure that `sentence` describes."""
+    """The fingerprint of the failure that `message` describes."""
     commit: Commit | None = None
     between: str = ""
     """The range of commits that introduced the bug, such as `1a2b3c4d..5e6f7a8b`, if no single commit can be proved to cause it."""
@@ -134,7 +134,7 @@ class Finding(NamedTuple):
     fingerprint: str
     configuration: int
     seed: int
-    sentence: str
+    message: str
     run: str | None
     bug: str | None
 
@@ -158,7 +158,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     mutant: str | None
     seed: int
     verdict: Valid
-    sentence: str
+    message: str
     seconds: float
     events: int
     attempts: int
@@ -171,7 +171,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     """The ids of the bugs that the cell shows. If a failure was not assigned to a bug, its fingerprint is listed instead."""
 
 
-_COLUMNS = """digest || '-' || seed, system, label, world, mutant, seed, verdict, sentence, seconds, events, attempts, folder, error,
+_COLUMNS = """digest || '-' || seed, system, label, world, mutant, seed, verdict, message, seconds, events, attempts, folder, error,
     again, cause, settings, (SELECT group_concat(coalesce(bug, fingerprint), char(10)) FROM finding f
         WHERE verdict != 'valid' AND f.night = cell.night AND f.configuration = cell.configuration AND f.seed = cell.seed)"""
 
@@ -195,19 +195,19 @@ _OF_THE_MACHINE = (
 
 @contextmanager
 def opened(path: Path) -> Generator[Outcomes]:
-    """Opens the database of a campaign that somebody else may have written. Raises UsageProblem if its content is not valid."""
+    """Opens the database of a campaign that somebody else may have written. Raises UsageError if its content is not valid."""
     with closing(Outcomes(path)) as outcomes:
         try:
             yield outcomes
-        except UsageProblem:
+        except UsageError:
             raise
         except DAMAGES as problem:
             raise _damaged(path, problem) from None
 
 
-def _damaged(path: Path, problem: Exception) -> UsageProblem:
+def _damaged(path: Path, problem: Exception) -> UsageError:
     what = short(printable(str(problem)), 200)
-    return UsageProblem(f"{path} is damaged, or has content that sunder did not write ({what}): move it away")
+    return UsageError(f"{path} is damaged, or has content that sunder did not write ({what}): move it away")
 
 
 class Outcomes:
@@ -216,11 +216,11 @@ class Outcomes:
     def __init__(self, path: Path) -> None:
         """Opens the file, or creates it if there is none.
 
-        Raises UsageProblem if the file is damaged or not a campaign's database. Raises NotWritten if it is locked or
+        Raises UsageError if the file is damaged or not a campaign's database. Raises NotWritten if it is locked or
         the disk is full.
         """
         if path.is_symlink():
-            raise UsageProblem(f"{path} is a symbolic link, which could lead to any of your files: remove it")
+            raise UsageError(f"{path} is a symbolic link, which could lead to any of your files: remove it")
         self.path = path
         self._configurations: dict[Settings, int] = {}
         try:
@@ -230,7 +230,7 @@ class Outcomes:
             self.connection.execute("PRAGMA synchronous = NORMAL")
             schema.prepare(self.connection, path)
             self._verify()
-        except UsageProblem:
+        except UsageError:
             self.close()
             raise
         except DAMAGES as problem:
@@ -238,7 +238,7 @@ class Outcomes:
                 self.close()
             code = getattr(problem, "sqlite_errorcode", 0) & 0xFF
             if code == sqlite3.SQLITE_NOTADB:
-                raise UsageProblem(
+                raise UsageError(
                     f"{path} is not a campaign's database ({problem}): move it away, or choose another name"
                 ) from None
             if isinstance(problem, sqlite3.DatabaseError) and code in _OF_THE_MACHINE:
@@ -330,7 +330,7 @@ class Outcomes:
                     (night.id, cell.settings.seed, cell.digest),
                 )
             self.connection.execute(
-                "INSERT OR REPLACE INTO result VALUES (:night, :configuration, :seed, :verdict, :sentence, :seconds, :events,"
+                "INSERT OR REPLACE INTO result VALUES (:night, :configuration, :seed, :verdict, :message, :seconds, :events,"
                 " :attempts, :trace, :folder, :error, :again, :cause)",
                 {
                     **msgspec.structs.asdict(answer),
@@ -441,7 +441,7 @@ class Outcomes:
     def findings(self, night: Night) -> list[Finding]:
         """Returns the failures of the night. Leaves out planted bugs that were found, and cells of untested systems."""
         found = self._ask(
-            "SELECT fingerprint, configuration, seed, sentence, folder, bug"
+            "SELECT fingerprint, configuration, seed, message, folder, bug"
             " FROM finding f JOIN cell USING (night, configuration, seed)"
             " WHERE f.night = ? AND (mutant IS NULL OR verdict = 'harness-error')"
             " AND NOT (cause IS NOT NULL AND system IN (SELECT u.system FROM untested u WHERE u.night = f.night))"

@@ -62,7 +62,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
     return {
         "id": bug.id,
         "title": message.title(bug),
-        "sentence": bug.sentence,
+        "message": bug.message,
         "verdict": entry.verdict,
         "new": entry.new and (bug.failure or bug.id) not in known,
         "accepted": entry.accepted,

@@ -58,10 +58,10 @@ def xml(s: Summary) -> str:
 def _bug(entry: Entry) -> Case:
     bug = entry.bug
     text = "\n".join(
-        filter(None, (bug.sentence, message.origin(entry), bug.commit and str(bug.commit), entry.command))
+        filter(None, (bug.message, message.origin(entry), bug.commit and str(bug.commit), entry.command))
     )
     verdict = Valid.UNKNOWN if entry.accepted else entry.verdict
-    shown = f"{entry.cells:,} of {entry.ran:,} cells: {bug.sentence}"
+    shown = f"{entry.cells:,} of {entry.ran:,} cells: {bug.message}"
     return Case("bugs", f"{message.title(bug)} ({bug.id})", verdict, shown, text)
 
 

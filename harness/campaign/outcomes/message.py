@@ -79,10 +79,10 @@ def rest(s: Summary) -> str:
 def title(bug: Bug) -> str:
     """Returns the short name of a bug, such as `Lost copy`. The name of an alarm says where it was raised.
 
-    >>> title(Bug(id="", sentence="Crash: n1 exited", failure="logs/crash/ring.Own, ring.Add/etcd"))
+    >>> title(Bug(id="", message="Crash: n1 exited", failure="logs/crash/ring.Own, ring.Add/etcd"))
     'Crash: ring.Own'
     """
-    words = bug.sentence.partition(": ")[0]
+    words = bug.message.partition(": ")[0]
     if is_alarm(bug.failure) and (origin := bug.failure.split("/")[2:3]):
         words += f": {origin[0].partition(', ')[0]}"
     words = cut(words, TITLE_MAX)
@@ -107,7 +107,7 @@ def markdown(s: Summary) -> str:
     """Returns the message and the open bugs as Markdown, for the summary of a CI job."""
     lines = [f"# {literal(state(s))}", "", literal(" ".join(filter(None, (bugs(s), rest(s))))), ""]
     for entry in s.entries:
-        about = literal(f"({origin(entry)}): {entry.bug.sentence}")
+        about = literal(f"({origin(entry)}): {entry.bug.message}")
         lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")

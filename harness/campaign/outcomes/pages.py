@@ -18,11 +18,11 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import exports, message
 from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night, Outcomes, Row, run_name
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import lists, results
 from sunder.harness.report.markup import Markup, el
-from sunder.harness.report.parts import command_box, facts, picture, sentence, table
+from sunder.harness.report.parts import command_box, facts, format_message, picture, table
 from sunder.harness.report.wording import count, listed
 
 NIGHTS_MAX = 60
@@ -47,7 +47,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
     page = lists.page(
         f"{s.name}, night {s.night.id}",
         el("h1", message.state(s)),
-        el("p", sentence(message.rest(s))),
+        el("p", format_message(message.rest(s))),
         facts({"Started": s.night.started, "Ended": nights[-1].finished, "Revision": s.night.revision}),
         el("p", "Running. ", progress, class_="note") if progress else None,
         *(_bug(entry, folder) for entry in s.entries),
@@ -69,7 +69,7 @@ def file_of(night: int) -> str:
 def _bug(entry: Entry, folder: Path) -> Markup:
     """Returns the part of the page about one bug."""
     bug = entry.bug
-    said = bug.sentence.partition(": ")[2] or bug.sentence
+    said = bug.message.partition(": ")[2] or bug.message
     state = ", ".join(filter(None, ("new" if entry.new else "", str(entry.note))))
     links = [el("a", "Report", href=f"{bug.run}/{run_files.REPORT}")] if bug.run else []
     if bug.run and small_runs.is_small(folder / bug.run):
@@ -82,7 +82,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
     return el(
         "section",
         el("h2", message.title(bug), el("span", state, class_="state") if state else None),
-        el("p", sentence(f"{said[:1].upper()}{said[1:]}.")),
+        el("p", format_message(f"{said[:1].upper()}{said[1:]}.")),
         facts(
             {
                 "Introduced by": _introduced(bug),
@@ -318,7 +318,7 @@ def _cells(outcomes: Outcomes, s: Summary) -> lists.List:
             return repeat_command(
                 msgspec.structs.replace(row, settings={**row.settings, "seed": None}), s.settings
             )
-        except (UsageProblem, msgspec.MsgspecError, TypeError) as problem:
+        except (UsageError, msgspec.MsgspecError, TypeError) as problem:
             return f"# this release cannot read the settings: {problem}"
 
     shown = {"verdict": "Verdict", "cell": "Cell", "seed": "Seed", "result": "Result", "seconds": "Duration"}
@@ -343,7 +343,7 @@ def _cell(row: Row, command: str) -> dict[str, Any]:
         "verdict": verdict,
         "cell": row.label,
         "seed": row.seed,
-        "result": row.sentence.removeprefix(f"{row.verdict}: "),
+        "result": row.message.removeprefix(f"{row.verdict}: "),
         "seconds": round(row.seconds, 2),
         "system": row.system,
         "world": row.world,

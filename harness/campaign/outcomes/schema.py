@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 
 VERSION = 6
 
@@ -36,7 +36,7 @@ CREATE TABLE result (
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     seed INTEGER NOT NULL,
     verdict TEXT NOT NULL,
-    sentence TEXT NOT NULL,
+    message TEXT NOT NULL,
     seconds REAL NOT NULL,
     events INTEGER NOT NULL,
     attempts INTEGER NOT NULL,
@@ -112,19 +112,19 @@ the view `cell`, which other programs cannot see.
 def prepare(connection: sqlite3.Connection, path: object) -> None:
     """Creates the tables of a new database.
 
-    Raises UsageProblem if another release of sunder created the database, or if it has views or triggers, because a
+    Raises UsageError if another release of sunder created the database, or if it has views or triggers, because a
     malicious view could make a query run forever.
     """
     if connection.execute("PRAGMA user_version").fetchone() == (0,):
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     if version != VERSION:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} has version {version}, but this release of sunder uses {VERSION}:"
             " use the release of sunder that wrote it, or move the file away"
         )
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
-        raise UsageProblem(
+        raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
     connection.executescript(OPENED)

@@ -23,7 +23,7 @@ from sunder.harness.campaign.outcomes.database import (
     Row,
     run_name,
 )
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import exits
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
@@ -264,7 +264,7 @@ def plugins_of(run: Path) -> Iterable[str]:
     """Returns the names of the plugins that a saved run used. Returns nothing if its folder is missing or damaged."""
     try:
         return results.read_run(run).plugins
-    except UsageProblem:
+    except UsageError:
         return ()
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 
 VARIABLE = "SUNDER_WEBHOOK"
 WHEN = ("always", "change", "failure")
@@ -20,7 +20,7 @@ PAUSE_SECONDS = 1.0
 
 
 def address(text: object) -> str:
-    """Checks a webhook's URL. Raises UsageProblem if it is not valid.
+    """Checks a webhook's URL. Raises UsageError if it is not valid.
 
     The error message leaves out the URL, because it may contain a secret.
     """
@@ -30,7 +30,7 @@ def address(text: object) -> str:
     except ValueError:
         good = False
     if not good or any(c.isspace() for c in str(text)):
-        raise UsageProblem("the webhook is not a URL: write one such as https://chat.example.org/hooks/1234")
+        raise UsageError("the webhook is not a URL: write one such as https://chat.example.org/hooks/1234")
     return str(text)
 
 

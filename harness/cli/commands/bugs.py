@@ -12,7 +12,7 @@ from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import opened
 from sunder.harness.cli.options import FILE, option, with_plugins
-from sunder.harness.config.settings import UsageProblem, unknown
+from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.machine import exits, screen
 
@@ -53,7 +53,7 @@ def bugs(
     if not names:
         flags = {"--assign": owner, "--known-until": until, "--mute": mutes, "--clear": clears}
         if changes := [name for name, value in flags.items() if value]:
-            raise UsageProblem(f"{changes[0]} needs a bug: add its id, which `sunder bugs {file}` shows")
+            raise UsageError(f"{changes[0]} needs a bug: add its id, which `sunder bugs {file}` shows")
         for entry in entries:
             screen.out(f"{entry.bug.id}  {message.title(entry.bug)} ({message.origin(entry)})")
             screen.out(f"  {entry.command}")
@@ -87,8 +87,8 @@ def open_bugs(campaign: Path, decided: dict[str, notes.Note]) -> tuple[summary.E
 
 
 def day_of(text: str) -> date:
-    """Reads a date. Raises UsageProblem if it is not valid."""
+    """Reads a date. Raises UsageError if it is not valid."""
     try:
         return date.fromisoformat(text)
     except ValueError:
-        raise UsageProblem(f"--known-until {text!r} is not a date: write one such as 2027-01-31") from None
+        raise UsageError(f"--known-until {text!r} is not a date: write one such as 2027-01-31") from None

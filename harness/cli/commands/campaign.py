@@ -29,7 +29,7 @@ from sunder.harness.campaign.outcomes.database import MISSED, not_written
 from sunder.harness.campaign.versions import Releases
 from sunder.harness.cli.options import FILE, option, with_plugins, with_workers
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import exits, screen
 from sunder.harness.planted_bugs.apply import frozen, top
 from sunder.harness.report import lists, results
@@ -99,7 +99,7 @@ def campaign(
         sunder campaign nightly.yaml --cluster tcp://scheduler:8786
     """
     if cluster is not None and workers is not None:
-        raise UsageProblem(
+        raise UsageError(
             "--workers is for this machine, but the cells run on --cluster: leave one of them out"
         )
     base = branch_point(since) if since else ""
@@ -162,7 +162,7 @@ def campaign(
 def branch_point(revision: str) -> str:
     """Returns the last common commit of the checkout and another branch or commit.
 
-    Raises UsageProblem if sunder's checkout does not have it, for example because the clone is shallow.
+    Raises UsageError if sunder's checkout does not have it, for example because the clone is shallow.
     """
 
     def git(*words: str) -> str:
@@ -174,7 +174,7 @@ def branch_point(revision: str) -> str:
     found = commit and git("merge-base", commit, "HEAD")
     if not found:
         missing = "no common commit with it" if commit else "no such commit"
-        raise UsageProblem(
+        raise UsageError(
             f"--since {revision}: {top()} has {missing}: fetch it first, for example with `git fetch --unshallow`"
         )
     return found
@@ -182,12 +182,12 @@ def branch_point(revision: str) -> str:
 
 def releases_of(text: str) -> Releases:
     """Reads the versions of a database from the option `--versions`. Sets the environment variable to the last version,
-    so that the night tests this one. Raises UsageProblem if the text is not valid.
+    so that the night tests this one. Raises UsageError if the text is not valid.
     """
     variable, _, names = text.partition("=")
     found = tuple(filter(None, names.split(",")))
     if not re.fullmatch(r"[A-Za-z_]\w*", variable) or not found:
-        raise UsageProblem(
+        raise UsageError(
             f"--versions cannot be {text!r}: write the variable and the versions, such as REDIS_VERSION=7.0,7.2,8.0"
         )
     os.environ[variable] = found[-1]
@@ -257,9 +257,9 @@ def follow(running: campaigns.Campaign) -> bool:
         with screen.line() as show:
             for result in running.results(look=look):
                 if result.cell.settings.mutant is None and result.verdict is not Valid.VALID:
-                    sentence = result.answer.sentence.removeprefix(f"{result.verdict}: ")
+                    message = result.answer.message.removeprefix(f"{result.verdict}: ")
                     screen.note(
-                        f"{result.verdict}: {result.cell.label} seed {result.cell.settings.seed}: {sentence}"
+                        f"{result.verdict}: {result.cell.label} seed {result.cell.settings.seed}: {message}"
                     )
                     if result.verdict is Valid.INVALID and result.answer.error:
                         screen.note(result.answer.error)
@@ -316,7 +316,7 @@ def conclude(
                     own={pair for s in plan.configurations for pair in own_settings(s).items()},
                     workers=plan.workers or machines.threads(),
                     run_cells=machines.run_cells,
-                    futures=plan.file.futures,
+                    branches=plan.file.branches,
                     replay=machines.replay,
                     go_on=lambda: not running.is_late(),
                 )
@@ -360,7 +360,7 @@ def conclude(
 def pack_bug(run: Path) -> None:
     """Packs the run that shows a bug into a capsule, so that readers can download it from the night's page."""
     if not (run / exports.CAPSULE).exists():
-        with suppress(UsageProblem):  # the run is incomplete, for example because the disk was full
+        with suppress(UsageError):  # the run is incomplete, for example because the disk was full
             capsule.pack(run, run / exports.CAPSULE)
 
 

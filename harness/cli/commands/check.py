@@ -19,10 +19,10 @@ from sunder.harness.cli.options import (
     with_plugins,
     with_waivers,
 )
-from sunder.harness.config.problems import UsageProblem
+from sunder.harness.config.problems import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.judging.allowance import Allowance
 from sunder.harness.judging.histories import SUNDER, Checked, FormatOptions, check_file
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import histories_within
 from sunder.harness.machine import exits, screen
 from sunder.harness.report.explanation import explain_worst
@@ -47,7 +47,7 @@ def check(
     waive: tuple[str, ...] | None,
     partial: bool,
     options: FormatOptions,
-    allowed: Allowance,
+    allowed: ResourceLimits,
     as_json: bool,
 ) -> int:
     """Judge saved histories, including those of other tools.
@@ -64,8 +64,8 @@ def check(
     codes: list[int] = []
     for path, is_empty in _each_history(paths):
         if is_empty:
-            sentence = "unknown: the test ended before its first operation, so there is nothing to judge"
-            empty = Judged(path=str(path), verdict=Valid.UNKNOWN, sentence=sentence)
+            message = "unknown: the test ended before its first operation, so there is nothing to judge"
+            empty = Judged(path=str(path), verdict=Valid.UNKNOWN, message=message)
             codes.append(empty.exit_code)
             _show(empty, None, as_json=as_json)
             continue
@@ -86,9 +86,9 @@ def check(
                     _show(judged, result, as_json=as_json)
             continue
         except (OverBudget, MemoryError) as problem:
-            sentence = f"unknown: the history was not read: {allowed.too_little(problem)}"
-            failed = Judged(path=str(path), verdict=Valid.UNKNOWN, sentence=sentence)
-        except UsageProblem as problem:
+            message = f"unknown: the history was not read: {allowed.too_little(problem)}"
+            failed = Judged(path=str(path), verdict=Valid.UNKNOWN, message=message)
+        except UsageError as problem:
             failed = Judged(path=str(path), verdict=None, error=str(problem))
         except RecursionError:
             failed = Judged(path=str(path), verdict=None, error=f"{path} is nested too deeply to be judged")
@@ -130,7 +130,7 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
     model: str = ""
     took: str = ""
     verdict: Valid | None
-    sentence: str = ""
+    message: str = ""
     results: dict[str, Verdict] = {}
     obligations: tuple[Obligation, ...] = ()
     error: str | None = None
@@ -142,18 +142,18 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
         return exits.USAGE if self.verdict is None else exits.OF[self.verdict]
 
 
-def _described(path: Path, result: Checked, options: FormatOptions, allowed: Allowance) -> Judged:
+def _described(path: Path, result: Checked, options: FormatOptions, allowed: ResourceLimits) -> Judged:
     read = result.read
-    names = "--format, --model or --initial" if "initially" in read.sentence else "--format or --model"
-    remedy = f"; if that is wrong, add {names}" if read.sentence and not options.model else ""
+    names = "--format, --model or --initial" if "initially" in read.message else "--format or --model"
+    remedy = f"; if that is wrong, add {names}" if read.message and not options.model else ""
     return Judged(
         path=str(path),
         part=read.part,
         format=read.format,
         model=read.model,
-        took=read.sentence + remedy,
+        took=read.message + remedy,
         verdict=result.verdict,
-        sentence=result.sentence if result.checks else f"{result.verdict}: {read.sentence}",
+        message=result.message if result.checks else f"{result.verdict}: {read.message}",
         results={v.checker: v for v in result.checks},
         obligations=result.obligations,
         seconds=allowed.spent,
@@ -166,7 +166,7 @@ def _show(judged: Judged, result: Checked | None, *, as_json: bool) -> None:
     if as_json:
         screen.json(judged)
     elif judged.verdict is not None and judged.error is None:
-        screen.prose(screen.headline(judged.verdict, judged.sentence))
+        screen.prose(screen.headline(judged.verdict, judged.message))
         screen.out(f"    {judged.path}" + (f" ({judged.part})" if judged.part else ""))
         if judged.took:
             screen.prose(f"    {judged.took}")
@@ -175,14 +175,12 @@ def _show(judged: Judged, result: Checked | None, *, as_json: bool) -> None:
             screen.out(f"    judged in {total:.1f} s, including {reading:.1f} s for reading")
         for name, verdict in judged.results.items():
             measured = "" if verdict.judged else " (measured only)"
-            reason = "" if verdict.reason in judged.sentence else verdict.reason
+            reason = "" if verdict.reason in judged.message else verdict.reason
             screen.prose(f"    {name:20} {verdict.valid}{measured}  {reason}".rstrip())
             if summary := verdict.evidence.get("summary"):
                 screen.prose(f"    {'':20} {summary}")
         if result is not None:
-            for text in explain_worst(
-                result.checks, result.read.history, judged.sentence, result.obligations
-            ):
+            for text in explain_worst(result.checks, result.read.history, judged.message, result.obligations):
                 screen.prose(f"    {text}")
 
 

@@ -11,7 +11,7 @@ from sunder.harness.compare import measured, plan
 from sunder.harness.compare.measured import summary
 from sunder.harness.compare.page import page
 from sunder.harness.compare.picture import NARROW, WIDE, picture
-from sunder.harness.config.settings import MachineProblem, Settings, UsageProblem
+from sunder.harness.config.settings import MachineProblem, Settings, UsageError
 from sunder.harness.machine import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
@@ -68,7 +68,7 @@ def _record(settings: Settings) -> None:
         with running.progress_line() as progress:
             recording.save_all(runner.run(settings, folder=recording.folder, progress=progress))
     except Exception as problem:
-        if isinstance(problem, UsageProblem | MachineProblem):
+        if isinstance(problem, UsageError | MachineProblem):
             recording.discard()
             raise
         running.failed(recording, problem, as_json=False)
@@ -85,5 +85,5 @@ def _run(design: plan.Design, output: Path, seed: int) -> results.Saved | str:
         if measured.problem(measured.newest(settings)):
             _record(settings)
         return measured.newest(settings) or "the run did not finish"
-    except (UsageProblem, MachineProblem) as problem:
+    except (UsageError, MachineProblem) as problem:
         return str(problem)

@@ -1,13 +1,30 @@
 """`sunder docs`: shows a page of the documentation."""
 
+import re
 import sys
-from itertools import chain
+from pathlib import Path
 
 import click
 
 from sunder.harness.config.problems import unknown
 from sunder.harness.machine import exits, screen
 from sunder.harness.planted_bugs.apply import top
+
+
+def shorten_name(path: str) -> str:
+    """Returns the name of a page, from its path or from a link to it.
+
+    >>> shorten_name("../guides/ssh.md"), shorten_name("../../examples/hot-key.yaml")
+    ('ssh', 'examples/hot-key.yaml')
+    """
+    return re.sub(r"^(\.\./)*(docs/)?((start|guides|reference)/)?|\.md$", "", path)
+
+
+def list_pages() -> dict[str, Path]:
+    """Returns the pages and the examples by name."""
+    patterns = ("docs/*.md", "docs/*/*.md", "docs/*/*.json", "examples/**/*")
+    files = sorted(file for pattern in patterns for file in top().glob(pattern) if file.is_file())
+    return {shorten_name(file.relative_to(top()).as_posix()): file for file in files}
 
 
 @click.command()
@@ -23,12 +40,8 @@ def docs(page: str) -> int:
         sunder docs your-database
         sunder docs examples/hot-key.yaml > hot-key.yaml
     """
-    folder = top() / "docs"
-    files = chain(folder.glob("*"), folder.glob("examples/**/*"), folder.glob("decisions/*"))
-    pages = {
-        str(file.relative_to(folder)).removesuffix(".md"): file for file in sorted(files) if file.is_file()
-    }
-    name = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
+    pages = list_pages()
+    name = shorten_name(page.partition("#")[0])
     if name not in pages:
         raise unknown("page", page, (each for each in pages if not each.startswith("decisions/")))
     text = pages[name].read_text("utf-8")

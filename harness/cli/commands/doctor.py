@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import exits, screen
 from sunder.harness.run.configuration import must_exist
 from sunder.harness.run.provisioning import build_world
@@ -15,7 +15,7 @@ from sunder.harness.worlds.hosts import provider as machines
 from sunder.harness.worlds.hosts.inventory import read_hosts
 from sunder.harness.worlds.vm import doctor as emulated
 from sunder.harness.worlds.world import Diagnosis
-from sunder.nemeses.fault import FAMILIES, HARMS
+from sunder.nemeses.fault import DISRUPTIONS, FAMILIES
 
 
 @click.command()
@@ -34,11 +34,11 @@ def doctor(world: str | None, hosts: Path | None) -> int:
     if world is not None:
         must_exist("world", world)
     if world == "ssh" and hosts is None:
-        raise UsageProblem(
+        raise UsageError(
             "--world ssh needs hosts: name them in a file and add --hosts FILE (see `sunder docs ssh`)"
         )
     if world == "kubernetes":
-        raise UsageProblem(
+        raise UsageError(
             "doctor cannot examine pods: `sunder run --kubernetes` tries each fault before the test begins"
         )
     worlds = [world] if world else ["sim", "docker", "vm", *(["ssh"] if hosts else [])]
@@ -48,7 +48,7 @@ def doctor(world: str | None, hosts: Path | None) -> int:
 
 
 def examine(world: str, hosts: Path | None) -> Diagnosis:
-    """Finds out which faults work in this world. Raises UsageProblem if the file with the hosts is not valid."""
+    """Finds out which faults work in this world. Raises UsageError if the file with the hosts is not valid."""
     if world == "docker":
         return containers.examine_containers()
     if world == "vm":
@@ -64,7 +64,7 @@ def show(world: str, found: Diagnosis) -> None:
     below = {check.found: f"see {check.what} below" for check in found.checks}
     rows: dict[tuple[str, str], list[str]] = {}
     for family, support in found.supports.items():
-        for fault in HARMS[family]:
+        for fault in DISRUPTIONS[family]:
             how, remedy = support.mechanism, support.remedy
             rows.setdefault(("yes", how) if how else ("no", below.get(remedy, remedy)), []).append(fault)
     screen.out(screen.paint(f"Faults in {world}", "bold"))

@@ -15,10 +15,10 @@ from sunder.harness.cli.options import (
     with_partial,
     with_plugins,
 )
-from sunder.harness.config.problems import UsageProblem
+from sunder.harness.config.problems import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.judging.allowance import Allowance
 from sunder.harness.judging.histories import FormatOptions, check_file
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.machine import exits, screen
 from sunder.harness.report.explanation import anomalies_in
 
@@ -38,7 +38,7 @@ def explain(
     checkers: tuple[str, ...] | None,
     number: int | None,
     partial: bool,
-    allowed: Allowance,
+    allowed: ResourceLimits,
     options: FormatOptions,
 ) -> int:
     """Explain an anomaly, operation by operation.
@@ -63,11 +63,11 @@ def explain(
     code = exits.worst([exits.OF[result.verdict] for result in several])
     found = anomalies_in(several)
     if not found:
-        why = next((f" ({each.sentence})" for each in several if each.verdict is not Valid.VALID), "")
+        why = next((f" ({each.message})" for each in several if each.verdict is not Valid.VALID), "")
         screen.prose(f"{path}: no anomaly was found{why}")
         return code
     if number is not None and not 1 <= number <= len(found):
-        raise UsageProblem(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
+        raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
     with allowed.history(), allowed.step("explain"):
         chosen = found[(number or 1) - 1]
         lines = chosen.explained()

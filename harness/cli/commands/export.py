@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import FILE, option, writing
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging.archives import SUFFIX
 from sunder.harness.judging.histories import check_history, read_histories
 from sunder.harness.judging.sources import history_file
@@ -34,12 +34,12 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
         sunder export runs/latest --edn --key k3
     """
     if not edn:
-        raise UsageProblem("choose a format: add --edn")
+        raise UsageError("choose a format: add --edn")
     file = history_file(path)
     try:
         exported = formats.edn(_only_history(file), key)
     except Malformed as problem:
-        raise UsageProblem(f"{file} cannot be exported: {problem}") from None
+        raise UsageError(f"{file} cannot be exported: {problem}") from None
     if output is None:
         for line in exported.lines:
             screen.out(line)
@@ -56,7 +56,7 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
 def _only_history(file: Path) -> History:
     found = read_histories(file)
     if len(found) != 1:
-        raise UsageProblem(f"{file} holds {len(found)} histories: split it, because only one can be exported")
+        raise UsageError(f"{file} holds {len(found)} histories: split it, because only one can be exported")
     # If a file has two interpretations, such as two initial values of registers, judge it to find out which one is
     # right.
     return (check_history(found[0]).read if found[0].other else found[0]).history
@@ -76,13 +76,13 @@ def capsule(path: Path, output: Path | None) -> int:
         sunder report lost-hint.sunder
     """
     if path.suffix == SUFFIX:
-        raise UsageProblem(f"{path} is a capsule already: send it as it is")
+        raise UsageError(f"{path} is a capsule already: send it as it is")
     folder = results.find_run(path).resolve()
     file = output or Path(f"{folder.parent.name}-{folder.name}{SUFFIX}")
     count = capsules.pack(folder, file)
     saved = results.read_run(folder)
     screen.out(f"{file}  {file.stat().st_size / 1e6:.1f} MB, {count} files")
-    screen.out(f"    {saved.results.sentence if saved.results else 'no verdict'}")
+    screen.out(f"    {saved.results.message if saved.results else 'no verdict'}")
     screen.out(f"open     sunder report {file}")
     screen.out(f"judge    sunder check {file}")
     commands = dict(next_commands(file, saved.settings))

@@ -11,7 +11,7 @@ from string import Template
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.settings import PLUGGABLE, UsageProblem, unknown
+from sunder.harness.config.settings import PLUGGABLE, UsageError, unknown
 from sunder.harness.machine import exits, screen
 from sunder.harness.report import next_steps
 from sunder.harness.run import plugins
@@ -53,7 +53,7 @@ def new(kind: str, name: str, into: Path) -> int:
     paths = {into / f"{module}.py": f"{kind}.py.txt", into / f"test_{module}.py": f"test_{kind}.py.txt"}
     for path in paths:
         if path.exists():
-            raise UsageProblem(f"{path} exists: choose another name, or another directory with --into")
+            raise UsageError(f"{path} exists: choose another name, or another directory with --into")
     templates = files("sunder.harness.cli") / "templates"
     try:
         into.mkdir(parents=True, exist_ok=True)
@@ -61,7 +61,7 @@ def new(kind: str, name: str, into: Path) -> int:
             with path.open("x", encoding="utf-8") as file:
                 file.write(_Template((templates / template).read_text("utf-8")).substitute(words))
     except OSError as problem:
-        raise UsageProblem(
+        raise UsageError(
             f"cannot write to {into}: {problem.strerror or problem}: choose another directory with --into"
         ) from None
     source, test = paths
@@ -80,19 +80,19 @@ def new(kind: str, name: str, into: Path) -> int:
 
 
 def _module(kind: str, name: str) -> str:
-    """Returns the module name for a plugin. Raises UsageProblem if the name is invalid or already taken."""
+    """Returns the module name for a plugin. Raises UsageError if the name is invalid or already taken."""
     if not plugins.NAME.fullmatch(name):
-        raise UsageProblem(
+        raise UsageError(
             f"{name!r} cannot be the name of a {kind}: use lower-case letters, digits, - and _, beginning with a letter, such "
             f"as my-{kind}"
         )
     module = name.replace("-", "_")
     if keyword.iskeyword(module) or keyword.issoftkeyword(module):
-        raise UsageProblem(f"{name!r} is a keyword of Python: choose another name, such as my-{name}")
+        raise UsageError(f"{name!r} is a keyword of Python: choose another name, such as my-{name}")
     if name in REGISTRIES[kind]:
-        raise UsageProblem(f"the {kind} {name!r} already exists: choose another name, such as my-{name}")
+        raise UsageError(f"the {kind} {name!r} already exists: choose another name, such as my-{name}")
     if module in sys.stdlib_module_names or module in sys.modules:
-        raise UsageProblem(
+        raise UsageError(
             f"{name!r} is the name of an existing Python module: choose another name, such as my-{name}"
         )
     return module

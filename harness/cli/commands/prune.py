@@ -13,7 +13,7 @@ from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.outcomes.database import NotWritten, opened
 from sunder.harness.cli.options import FILE, count_option, option
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, processes, scratch, screen
 from sunder.harness.report import results, wording
@@ -41,7 +41,7 @@ def prune(runs: Path, keep: int, removes: bool) -> int:
         sunder prune runs/nightly --keep 3 --yes
     """
     if not runs.is_dir():
-        raise UsageProblem(f"there is no directory {runs}: give the directory that contains your runs")
+        raise UsageError(f"there is no directory {runs}: give the directory that contains your runs")
     folders = total = failed = 0
     for folder in deletable(runs, keep):
         size = disk_space(folder)
@@ -77,7 +77,7 @@ def deletable(root: Path, keep: int) -> Iterator[Path]:
     for path in found.runs:
         try:
             run = results.read_run(root / path)
-        except UsageProblem:  # keep runs of other releases, because they cannot be read
+        except UsageError:  # keep runs of other releases, because they cannot be read
             continue
         verdict = run.results.verdict if run.results else None
         if verdict not in (Valid.VALID, Valid.INVALID) or not (root / path / run_files.REPORT).is_file():
@@ -93,7 +93,7 @@ def _fixed(campaign: Path) -> list[str]:
     try:
         with opened(campaign / DATABASE) as outcomes:
             return outcomes.fixed_runs()
-    except (UsageProblem, NotWritten):
+    except (UsageError, NotWritten):
         return []  # keep everything, because the database is damaged or from another release, or the disk is full
 
 
@@ -164,7 +164,7 @@ def _reap_here(dry_run: bool) -> tuple[list[str], list[str]]:
 
 def _reap_hosts(path: Path, dry_run: bool) -> tuple[list[str], list[str]]:
     """Cleans up after killed runs on the hosts in a file. Returns descriptions of everything removed, and of all problems.
-    Raises UsageProblem if the file is not valid.
+    Raises UsageError if the file is not valid.
     """
     from sunder.harness.worlds.hosts import reservations
     from sunder.harness.worlds.hosts.inventory import read_hosts

@@ -15,8 +15,8 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, count_option, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
 from sunder.harness.config.problems import positive_seconds
-from sunder.harness.config.settings import REPEATABLE, Settings, UsageProblem
-from sunder.harness.judging import allowance, run_files
+from sunder.harness.config.settings import REPEATABLE, Settings, UsageError
+from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.machine import exits, screen
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import results
@@ -27,7 +27,7 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.run import configuration, plugins
 from sunder.harness.run import environment as surroundings
-from sunder.harness.run.reseeding import future, variant
+from sunder.harness.run.reseeding import branch, variant
 from sunder.harness.run.test import Outcome
 from sunder.history import journal as journals
 from sunder.nemeses import schedule as schedules
@@ -42,9 +42,9 @@ from sunder.nemeses import schedule as schedules
     "--times", "number of attempts; in the simulator, each further attempt gets another seed", default=1
 )
 @option("--time", "simulator: time limit for each attempt, such as 60s  [default: 10m]", "DURATION")
-@option("--until", "emulated machine: open a shell at this time of the run; see also --futures", "DURATION")
+@option("--until", "emulated machine: open a shell at this time of the run; see also --branches", "DURATION")
 @option(
-    "--futures",
+    "--branches",
     "continue from --until with this many other seeds, or with a range of seeds such as 21..40",
     "COUNT",
 )
@@ -54,7 +54,7 @@ def replay(
     times: int,
     time: str | None,
     until: str | None,
-    futures: str | None,
+    branches: str | None,
     **own: Any,
 ) -> int:
     """Repeat a saved run.
@@ -67,12 +67,12 @@ def replay(
         sunder replay runs/latest
         sunder replay runs/latest --world docker --times 5
         sunder replay runs/latest --until 12s
-        sunder replay runs/latest --until 12s --futures 20
+        sunder replay runs/latest --until 12s --branches 20
     """
     if until is not None and (times > 1 or time is not None):
-        raise UsageProblem("--until does not repeat the whole run: leave out --times and --time")
-    if futures is not None and until is None:
-        raise UsageProblem("--futures needs the time from which to continue: add --until")
+        raise UsageError("--until does not repeat the whole run: leave out --times and --time")
+    if branches is not None and until is None:
+        raise UsageError("--branches needs the time from which to continue: add --until")
     source = inputs.read(path)
     _check_finished(source)
     settings = inputs.settings_in(source, world or source.settings.world, own)
@@ -85,18 +85,18 @@ def replay(
     repeats = exact and settings.world in REPEATABLE and not source.environment.get("scheduled")
     if until is not None:
         moment = moment_in(source, until)
-        if futures is None:
+        if branches is None:
             return open_shell(settings, None if repeats else schedule, moment)
         if not repeats:
-            raise UsageProblem(
+            raise UsageError(
                 f"{source.name} cannot continue with other seeds: give the folder of a run in the simulator or the emulated machine, "
                 "and not that of a replay"
             )
-        seeds = seeds_of(int(futures) if futures.isdecimal() else futures, "--futures")
-        return run_futures(settings, moment, seeds)
+        seeds = seeds_of(int(branches) if branches.isdecimal() else branches, "--branches")
+        return run_branches(settings, moment, seeds)
     if settings.world not in REPEATABLE:
         schedule = schedules.aimed_at_leader(schedule)
-    seconds = allowance.SECONDS if time is None else positive_seconds("--time", time)
+    seconds = resource_limits.SECONDS if time is None else positive_seconds("--time", time)
     outcomes = (
         attempt(source, settings, variant(schedule, settings.world, number), seconds, repeats=repeats)
         for number in range(times)
@@ -111,22 +111,22 @@ def open_shell(settings: Settings, schedule: schedules.Schedule | None, until_se
     from sunder.harness.run import emulated
 
     if settings.world != "vm":
-        raise UsageProblem(
-            "without --futures, --until opens a shell in the emulated machine: add --world vm or --futures"
+        raise UsageError(
+            "without --branches, --until opens a shell in the emulated machine: add --world vm or --branches"
         )
     screen.note(f"repeating the run up to {until_seconds:g} s")
     emulated.shell(settings, schedule, until_seconds)
     return exits.VALID
 
 
-def run_futures(settings: Settings, seconds: float, seeds: list[int]) -> int:
+def run_branches(settings: Settings, seconds: float, seeds: list[int]) -> int:
     """Repeats a run up to this time, and continues it once with each seed. Prints the verdicts, and returns the worst
     exit code.
     """
     from sunder.harness.campaign.cells import Cell
     from sunder.harness.campaign.pool import run_cells
 
-    cells = {Cell(future(settings, seconds, seed)): seed for seed in seeds}
+    cells = {Cell(branch(settings, seconds, seed)): seed for seed in seeds}
     configuration.validate(next(iter(cells)).settings)
     if settings.world == "vm":
         from sunder.harness.run import emulated
@@ -137,31 +137,31 @@ def run_futures(settings: Settings, seconds: float, seeds: list[int]) -> int:
         for result in running:
             codes.append(exits.OF[result.verdict])
             screen.prose(
-                f"seed {cells[result.cell]}: {screen.headline(result.verdict, result.answer.sentence)}"
+                f"seed {cells[result.cell]}: {screen.headline(result.verdict, result.answer.message)}"
             )
             if result.verdict is not Valid.VALID and result.answer.folder:
                 screen.note(dict(next_commands(result.answer.folder, result.cell.settings))["replay"])
-    screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} futures are invalid")
+    screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} branches are invalid")
     return exits.worst(codes)
 
 
 def _check_finished(source: Input) -> None:
-    """Raises UsageProblem for a run without a verdict."""
+    """Raises UsageError for a run without a verdict."""
     if source.folder is None:
         return
     verdict = source.results.verdict if source.results else Valid.HARNESS_ERROR
     interrupted = source.environment.get("interrupted") and verdict is Valid.UNKNOWN
     if interrupted or verdict is Valid.HARNESS_ERROR:
         repeat = results.repeating(results.read_run(source.folder))
-        raise UsageProblem(f"{source.name} did not finish: run it again with `{repeat}`")
+        raise UsageError(f"{source.name} did not finish: run it again with `{repeat}`")
 
 
 def moment_in(source: Input, until: str) -> float:
-    """Converts the option `--until` to seconds. Raises UsageProblem if the run has no such moment."""
+    """Converts the option `--until` to seconds. Raises UsageError if the run has no such moment."""
     seconds = positive_seconds("--until", until)
     end = journals.read_journal(source.journal).last_ns / 1e9 if source.journal else inf
     if seconds >= end:
-        raise UsageProblem(f"--until {until} is outside the run: choose a time between 0 and {end:.1f} s")
+        raise UsageError(f"--until {until} is outside the run: choose a time between 0 and {end:.1f} s")
     return seconds
 
 
@@ -189,7 +189,7 @@ def attempt(
 
     `repeats` says whether the settings are enough to repeat the run exactly, without its schedule.
 
-    Raises UsageProblem if the replay takes longer than `seconds_max` in the simulator.
+    Raises UsageError if the replay takes longer than `seconds_max` in the simulator.
     """
     from sunder.harness.run import runner
     from sunder.harness.worlds.vm import recordings
@@ -203,14 +203,14 @@ def attempt(
     try:
         with (
             running.progress_line() as progress,
-            allowance.at_most(seconds_max if simulated else None),
+            resource_limits.at_most(seconds_max if simulated else None),
         ):
             # In the emulated machine, sunder's own work affects the timing of the nodes. Choosing operations and faults is
             # a part of this work. So the repeated run must choose them again, or its history would differ.
             planned = None if repeats and settings.world == "vm" else schedule
             outcome = runner.run(settings, planned, folder=folder, progress=progress)
-    except allowance.TimeIsUp:
-        raise UsageProblem(
+    except resource_limits.TimeIsUp:
+        raise UsageError(
             f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
         ) from None
     except BaseException:
@@ -233,25 +233,25 @@ def compare(
     a note.
     """
     wanted, seen = results.signatures(original.results), set[tuple[str, str]]()
-    rate, identical, sentence = Rate(), True, ""
+    rate, identical, message = Rate(), True, ""
     for outcome in outcomes:
         shown = results.signatures(outcome.verdicts)
         seen |= shown
         # If the original run had anomalies, the replay must show at least one of them.
         same = outcome.verdict is original.verdict and (not wanted or bool(wanted & shown))
         if same or not rate.matched:
-            sentence = outcome.sentence
+            message = outcome.message
         identical &= rate.times > 0 or outcome.journal == source.journal
         rate = rate.after(same)
     rates = f"  {rate}" if rate.times > 1 else ""
     if not rate.matched:
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}{rates}")
-        screen.prose(f"    then  {original.sentence}")
-        screen.prose(f"    now   {sentence}")
+        screen.prose(f"    then  {original.message}")
+        screen.prose(f"    now   {message}")
         return exits.INVALID
     repeats = settings.world in REPEATABLE
     how = "  byte for byte" if repeats and identical and rate.times == 1 else ""
-    screen.prose(f"{screen.paint('REPRODUCED', 'green')}{rates}{how}  {sentence}")
+    screen.prose(f"{screen.paint('REPRODUCED', 'green')}{rates}{how}  {message}")
     if gone := [f"{checker} ({kind})" for checker, kind in wanted if (checker, kind) not in seen]:
         screen.prose(f"    no longer shown: {', '.join(gone)}")
     if exact and repeats and not identical:

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from sunder.harness.cli.commands.check import progress_on
 from sunder.harness.cli.options import FILE, option, with_format, with_limits
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files, sources
-from sunder.harness.judging.allowance import Allowance
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.machine import exits, screen
 from sunder.harness.report import results
@@ -35,7 +35,7 @@ def report(
     paths: tuple[Path, ...],
     output: Path | None,
     opens: bool,
-    allowed: Allowance,
+    allowed: ResourceLimits,
     options: FormatOptions,
 ) -> int:
     """Write the HTML report of a saved run or history.
@@ -47,7 +47,7 @@ def report(
         sunder report etcd_000.log -o etcd.html
     """
     if output is not None and len(paths) > 1:
-        raise UsageProblem(f"--output names one file for {len(paths)} reports: give one path at a time")
+        raise UsageError(f"--output names one file for {len(paths)} reports: give one path at a time")
     for path in paths:
         try:
             for file in _write(path, output, options, allowed):
@@ -56,16 +56,18 @@ def report(
                     screen.note(f"could not start a browser: open {file} yourself")
         except OSError as problem:
             where = output or f"the report of {path}"
-            raise UsageProblem(f"cannot write {where}: {problem.strerror}: choose another --output") from None
+            raise UsageError(f"cannot write {where}: {problem.strerror}: choose another --output") from None
     return exits.VALID
 
 
-def _write(path: Path, output: Path | None, options: FormatOptions, allowed: Allowance) -> Iterator[Path]:
+def _write(
+    path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits
+) -> Iterator[Path]:
     path = sources.opened(path)
     if _is_bare_history(path):
         yield from _of_history(path, output, options, allowed)
     elif options != GUESS:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, --nil-reads and --isolation"
         )
     else:
@@ -92,7 +94,7 @@ def _of_run(path: Path, output: Path | None) -> Path:
 
 
 def _of_history(
-    path: Path, output: Path | None, options: FormatOptions, allowed: Allowance
+    path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits
 ) -> Iterator[Path]:
     """Writes a report for each history in the file, and yields the paths of the reports."""
     from sunder.harness.report.next_steps import Step
@@ -102,7 +104,7 @@ def _of_history(
     with allowed.history():
         several = list(check_file(path, options=options, allowed=allowed, progress=progress_on))
     if output is not None and len(several) > 1:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} holds {len(several)} histories, but --output names only one file: run again without --output"
         )
     for result in several:

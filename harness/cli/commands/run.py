@@ -23,7 +23,7 @@ from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageProblem
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, processes, screen
@@ -63,7 +63,7 @@ class Run(click.Command):
             rows = [
                 (f"{o.key}={o.metavar or 'true|false'}", o.help)
                 for o in SYSTEMS[system].options().values()
-                if o.sentence
+                if o.description
             ]
             with formatter.section(f"Options of {system} (--option NAME=VALUE)"):
                 formatter.write_dl(rows or [("none", "")])
@@ -104,7 +104,7 @@ def run(
     if client is not None:
         given, flags["system"] = flags["system"], plugins.system_in(str(client))
         if given not in (None, flags["system"]):
-            raise UsageProblem(
+            raise UsageError(
                 f"{client} already chooses the database: leave out --system, or write `system = {given!r}` into that file"
             )
     if helps:
@@ -133,7 +133,7 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
     version: int = run_files.VERSION
     path: str
     verdict: Valid
-    sentence: str
+    message: str
     seed: int | None
     fingerprints: tuple[str, ...] = ()
     results: dict[str, Verdict] = {}
@@ -148,7 +148,7 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 def repeat_with_mutant(mutant: str) -> int:
     """Runs the current command line again in a new process whose store has this planted bug.
 
-    Raises UsageProblem if the bug cannot be planted.
+    Raises UsageError if the bug cannot be planted.
     """
     from sunder.harness.planted_bugs.catalog import MUTANTS
 
@@ -194,7 +194,7 @@ def execute(settings: Settings, *, as_json: bool) -> int:
     except KeyboardInterrupt:
         return interrupted(recording, as_json=as_json)
     except Exception as problem:
-        if (folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageProblem):
+        if (folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):
             return failed(recording, problem, as_json=as_json)
         recording.discard()
         raise
@@ -323,7 +323,7 @@ def interrupted(recording: Recording, *, as_json: bool) -> int:
     found = msgspec.structs.replace(
         results.judged(history.header, decision),
         verdict=Valid.INVALID if bad else Valid.UNKNOWN,
-        sentence=f"Interrupted after {len(history)} events; {decision.sentence if bad else 'no anomaly so far'}",
+        message=f"Interrupted after {len(history)} events; {decision.message if bad else 'no anomaly so far'}",
     )
     recording.environment["interrupted"] = True
     recording.conclude(
@@ -337,10 +337,10 @@ def interrupted(recording: Recording, *, as_json: bool) -> int:
 def failed(recording: Recording, problem: Exception, *, as_json: bool) -> int:
     """Saves a run in which the harness raised an exception, with the traceback."""
     first_line = next(iter(str(problem).splitlines()), "")
-    sentence = f"The harness failed: {type(problem).__name__}{f': {first_line}' if first_line else ''}"
+    message = f"The harness failed: {type(problem).__name__}{f': {first_line}' if first_line else ''}"
     found = results.Results(
         verdict=Valid.HARNESS_ERROR,
-        sentence=sentence,
+        message=message,
         seed=recording.settings.seed or 0,
         error="".join(traceback.format_exception(problem)),
     )
@@ -367,7 +367,7 @@ def print_result(
         ended = Ended(
             path=str(folder),
             verdict=found.verdict,
-            sentence=found.sentence,
+            message=found.message,
             seed=settings.seed,
             fingerprints=found.fingerprints,
             results={v.checker: v for v in found.results},
@@ -420,8 +420,8 @@ def print_result(
 
 def print_verdict(found: results.Results, history: History) -> None:
     """Prints the verdict, and explains the worst anomaly."""
-    screen.prose(screen.headline(found.verdict, found.sentence))
-    for text in explain_worst(found.results, history, found.sentence, found.obligations):
+    screen.prose(screen.headline(found.verdict, found.message))
+    for text in explain_worst(found.results, history, found.message, found.obligations):
         screen.prose(f"    {text}")
 
 
@@ -460,16 +460,16 @@ def show_names() -> int:
     """Prints the names that options such as --workload accept, each with a description."""
     for kind in [kind for kind in configuration.REGISTRIES if kind != "world"]:
         screen.out(screen.paint(f"{kind}s" if kind != "nemesis" else "nemeses", "bold"))
-        for name, sentence in sentences(kind).items():
-            screen.out(f"    {name:28} {sentence}".rstrip())
+        for name, description in list_descriptions(kind).items():
+            screen.out(f"    {name:28} {description}".rstrip())
     return exits.VALID
 
 
-def sentences(kind: str) -> dict[str, str]:
+def list_descriptions(kind: str) -> dict[str, str]:
     """Returns all names of one kind, such as "checker", with their descriptions."""
     known = configuration.REGISTRIES[kind]
     if kind == "system":
-        return {name: SYSTEMS.sentence(name) for name in known}
+        return {name: SYSTEMS.description(name) for name in known}
     if kind == "checker":
         return {name: f"Checks that {PROMISES[name]}." if name in PROMISES else "" for name in known}
-    return {name: each.sentence for name, each in known.items()}
+    return {name: each.description for name, each in known.items()}

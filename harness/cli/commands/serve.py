@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import FILE, option
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import exits, screen
 from sunder.harness.web.site import Server, Site
 
@@ -38,7 +38,7 @@ def serve(runs: Path, port: int, host: str, names: tuple[str, ...], opens: bool)
         sunder serve /var/lib/sunder/runs --port 0 --open
     """
     if runs.exists() and not runs.is_dir():
-        raise UsageProblem(f"{runs} is not a directory: give the directory that contains your runs")
+        raise UsageError(f"{runs} is not a directory: give the directory that contains your runs")
     listening = listen(host, port)
     site = Site(runs)
     with listening:
@@ -62,7 +62,7 @@ def serve(runs: Path, port: int, host: str, names: tuple[str, ...], opens: bool)
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Opens the port. Raises UsageProblem if that is not possible."""
+    """Opens the port. Raises UsageError if that is not possible."""
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return socket.create_server(
@@ -70,7 +70,7 @@ def listen(host: str, port: int) -> socket.socket:
         )
     except (OSError, ValueError, TypeError) as problem:  # for example, the host name cannot be encoded
         why = str(getattr(problem, "strerror", None) or problem).partition(" (while")[0]
-        raise UsageProblem(
+        raise UsageError(
             f"cannot listen on {host} port {port} ({why}): choose another --port or --host"
         ) from None
 

@@ -12,7 +12,7 @@ from sunder.harness.cli.commands import replay
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.config.settings import REPEATABLE, Settings, UsageProblem
+from sunder.harness.config.settings import REPEATABLE, Settings, UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.machine import exits, screen
 from sunder.harness.planted_bugs import apply
@@ -60,11 +60,11 @@ def shrink(
         emitting.check_writable(emit)
     source = inputs.read(path)
     if source.results is None:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} does not say which failure to look for: run it with `sunder replay {path}`, or give a run folder"
         )
     if not results.signatures(source.results.results):
-        raise UsageProblem(
+        raise UsageError(
             f"{path} shows no failure, so there is nothing to shrink: choose a run that is invalid"
         )
     if source.settings.mutant is not None and apply.current() is None:
@@ -79,7 +79,7 @@ def _wanted(source: inputs.Input, anomaly: str | None) -> list[Failure]:
     """Returns the failures of which the smaller schedule must show one: only the failure that the user named or, by
     default, all failures of the run, the worst first.
 
-    Raises UsageProblem if the run does not show the failure that the user named.
+    Raises UsageError if the run does not show the failure that the user named.
     """
     known = source.failures()
     if anomaly is None:
@@ -87,7 +87,7 @@ def _wanted(source: inputs.Input, anomaly: str | None) -> list[Failure]:
     if named := [failure for failure in known if anomaly in (failure[0], "/".join(failure[:2]))]:
         return named[:1]
     names = dict.fromkeys("/".join(s[:2]) for s in known)
-    raise UsageProblem(f"{source.name} shows no {anomaly!r}: choose one of {', '.join(names)}")
+    raise UsageError(f"{source.name} shows no {anomaly!r}: choose one of {', '.join(names)}")
 
 
 def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Path | None) -> int:

@@ -11,11 +11,11 @@ from typing import Any, cast
 import click
 from msgspec.structs import replace
 
-from sunder.checkers.formation import Formed
+from sunder.checkers.health.formation import Formed
 from sunder.checkers.registry import check_all
 from sunder.harness.cli.options import FILE, count_option
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import Settings, UsageProblem
+from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import exits, screen
 from sunder.harness.report.wording import count
 from sunder.harness.run import configuration, plugins
@@ -109,7 +109,7 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
             if name == "lock":
                 other = system.connection(world.transport(node, client="1"), node)
                 await check_held_lock(connection, other)
-        except (Wrong, UsageProblem, ValueError) as problem:
+        except (Wrong, UsageError, ValueError) as problem:
             screen.prose(f"{screen.paint('wrong', 'red')}  {name}: {problem}")
             wrong = True
         else:

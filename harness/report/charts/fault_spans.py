@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.faults import faults_without_effect, links_still_cut, struck
+from sunder.checkers.health.faults import faults_without_effect, links_still_cut, struck
 from sunder.harness.report.charts.fault_text import describe_fault, requested
 from sunder.harness.report.wording import cut, duration, integer, mapping, names, plain, seconds
 from sunder.history.history import NEVER, History, Operation
@@ -17,8 +17,8 @@ from sunder.nemeses.fault import (
     FAMILY_OF,
     FAULTS,
     REPLACED,
+    Disruption,
     EndCustom,
-    Harm,
     ResetConnections,
     is_instant,
 )
@@ -104,7 +104,7 @@ def read_faults(history: History, operations: Sequence[Operation]) -> list[Fault
         )
     faults = [o for o in operations if o.process == NEMESIS]
     doubts = faults_without_effect(history) if faults else {}
-    harmless = {tag for tag, fault in FAULTS.items() if not issubclass(fault, Harm)}
+    harmless = {tag for tag, fault in FAULTS.items() if not issubclass(fault, Disruption)}
     return [_span(history, faults, i, doubts) for i, o in enumerate(faults) if o.f not in harmless]
 
 

@@ -61,7 +61,7 @@ def describe_fault(fault: faults.Fault, nodes: Sequence[str]) -> tuple[dict[str,
         case _:
             hit = getattr(fault, "nodes", ())
             effects: dict[str, str] = (
-                dict.fromkeys(hit, fault.effect) if isinstance(fault, faults.Harm) else {}
+                dict.fromkeys(hit, fault.effect) if isinstance(fault, faults.Disruption) else {}
             )
             return effects, " ".join((name, *hit)) + _parameters(fault)
 

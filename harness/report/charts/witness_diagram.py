@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from sunder.checkers.explanation import EDGE_MEANING, FormatIds, client_name, result_text
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly
+from sunder.checkers.witness.explanation import EDGE_MEANING, FormatIds, client_name, result_text
 from sunder.harness.report.charts import fault_text
 from sunder.harness.report.charts.fault_spans import FAMILIES, FaultSpan
 from sunder.harness.report.markup import Markup, el, join

@@ -19,7 +19,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.harness.config.settings import UsageProblem, duration_seconds
+from sunder.harness.config.settings import UsageError, duration_seconds
 from sunder.harness.config.yaml_text import read_yaml
 
 DEFAULT = "default"
@@ -106,7 +106,7 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_project(path: Path) -> Project:
-    """Reads a compose file. Raises UsageProblem if the file is invalid or uses an unsupported feature."""
+    """Reads a compose file. Raises UsageError if the file is invalid or uses an unsupported feature."""
     return _read_unchanged(path, path.stat().st_mtime_ns if path.is_file() else 0)
 
 
@@ -116,7 +116,7 @@ def _read_unchanged(path: Path, _changed_ns: int) -> Project:
     services = {name: _mapping(each) for name, each in _mapping(content.get("services")).items()}
     groups = {name: _replicas(path, _service(path, name, each), each) for name, each in services.items()}
     if not any(groups.values()):
-        raise UsageProblem(f"{path} has no services: give a compose file")
+        raise UsageError(f"{path} has no services: give a compose file")
     return Project(
         services={
             each.name: msgspec.structs.replace(
@@ -133,7 +133,7 @@ def _replicas(path: Path, service: Service, written: Mapping[str, Any]) -> list[
     """Returns one service for each replica. Other services reach all replicas under the service's name in the file."""
     count = str(_mapping(written.get("deploy")).get("replicas", 1))
     if not count.isdecimal():
-        raise UsageProblem(f"{path}: `replicas` of the service {service.name} must be a number, not {count}")
+        raise UsageError(f"{path}: `replicas` of the service {service.name} must be a number, not {count}")
     if int(count) == 1:
         return [service]
     networks = {
@@ -215,7 +215,7 @@ def _interpolated(value: Any, variables: Mapping[str, str], path: Path) -> Any:
         if how.endswith("+"):
             return "" if missing else other
         if missing and how.endswith("?"):
-            raise UsageProblem(f"{path} needs the environment variable {name}: {other or 'set it'}")
+            raise UsageError(f"{path} needs the environment variable {name}: {other or 'set it'}")
         return other if missing else given or ""
 
     match value:
@@ -240,7 +240,7 @@ def _service(path: Path, name: str, written: dict[str, Any]) -> Service:
     for file in _listed(given.pop("env_file", None)):
         named = path.parent / str(_mapping(file)["path"] if isinstance(file, dict) else file)
         if not named.is_file():
-            raise UsageProblem(f"{path}: there is no {named}, which the service {name} needs")
+            raise UsageError(f"{path}: there is no {named}, which the service {name} needs")
         environment |= _of_file(named)
     environment |= _pairs(given.pop("environment", None))
     if extra := given.pop("extra_hosts", None):
@@ -269,12 +269,12 @@ def _service(path: Path, name: str, written: dict[str, Any]) -> Service:
     )
     strange = sorted(key for key in given if key not in IGNORED and not key.startswith("x-"))
     if strange:
-        raise UsageProblem(
+        raise UsageError(
             f"{path}: the service {name} uses `{strange[0]}`, which sunder does not support: start the project yourself "
             "(docker compose up -d) and name its containers with --containers"
         )
     if not service.image and not service.build:
-        raise UsageProblem(f"{path}: the service {name} has no image")
+        raise UsageError(f"{path}: the service {name} has no image")
     return service
 
 

@@ -20,7 +20,7 @@ from typing import Any
 
 import docker.errors
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import limits, processes, scratch
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
@@ -66,7 +66,7 @@ class NoImage(DockerProblem):
 def build_node_image(base: str | None = None, progress: Progress = lambda _line: None) -> str:
     """Builds the node image unless it exists, and returns its tag. Raises NoEngine or NoImage.
 
-    `base` is the name of a local image. Raises UsageProblem if it does not exist.
+    `base` is the name of a local image. Raises UsageError if it does not exist.
 
     By default, the base is the local copy of python:3-slim. If there is none, mmdebstrap creates a Debian base, which needs
     root. If that is impossible, python:3-slim is pulled.
@@ -153,7 +153,7 @@ def _fetch_jars(artifacts: Iterable[str], folder: Path) -> None:
 
 def _base(client: Engine, base: str | None, progress: Progress) -> str:
     if base is not None and not _exists(client, base):
-        raise UsageProblem(f"there is no local image {base}: load it first (docker load, docker pull)")
+        raise UsageError(f"there is no local image {base}: load it first (docker load, docker pull)")
     if base is not None or _exists(client, PULLED_BASE):
         return base or PULLED_BASE
     if os.geteuid() == 0 and shutil.which("mmdebstrap") is not None:

@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 
 import docker.errors
 
-from sunder.checkers.crashes import FATAL_SIGNALS
+from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     ContainerShell,

@@ -12,7 +12,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.harness.config.decoding import decode
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.worlds.nodes.agents.host import has_address
 
@@ -78,23 +78,23 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     def password(self, environment: Mapping[str, str]) -> str | None:
         """Returns the password from the environment, or None if the host needs no password.
 
-        Raises UsageProblem if the environment variable is not set.
+        Raises UsageError if the environment variable is not set.
         """
         if self.password_variable is None:
             return None
         if self.password_variable not in environment:
-            raise UsageProblem(
+            raise UsageError(
                 f"{self.called}: the environment has no {self.password_variable}: set it to the password of {self.user}"
             )
         return environment[self.password_variable]
 
 
 def read_hosts(path: Path) -> tuple[Host, ...]:
-    """Reads the hosts from a YAML file. Raises UsageProblem if the file is not valid."""
+    """Reads the hosts from a YAML file. Raises UsageError if the file is not valid."""
     shared = read_yaml(path)
     entries: object = shared.pop("hosts", None)
     if not isinstance(entries, list) or not entries:
-        raise UsageProblem(f"{path} names no hosts: write a list of addresses, such as `{EXAMPLE}`")
+        raise UsageError(f"{path} names no hosts: write a list of addresses, such as `{EXAMPLE}`")
     hosts = tuple(
         _host(path, number, entry, shared)
         for number, entry in enumerate(cast("list[object]", entries), start=1)
@@ -103,7 +103,7 @@ def read_hosts(path: Path) -> tuple[Host, ...]:
         values = [getattr(host, what) for host in hosts if getattr(host, what)]
         for value in values:
             if values.count(value) > 1:
-                raise UsageProblem(
+                raise UsageError(
                     f"{path} has the {what} {value} twice: each host runs one node, so list it once"
                 )
     return hosts
@@ -112,11 +112,11 @@ def read_hosts(path: Path) -> tuple[Host, ...]:
 def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str, Host]:
     """Assigns a host to each node, in order.
 
-    Raises UsageProblem if there are too few hosts, or if the password of a host is missing.
+    Raises UsageError if there are too few hosts, or if the password of a host is missing.
     """
     names = tuple(nodes)
     if len(names) > len(hosts):
-        raise UsageProblem(
+        raise UsageError(
             f"{len(names)} nodes (with spares) need {len(names)} hosts, but {path} names {len(hosts)}: "
             f"add hosts, or use --nodes {len(hosts)}"
         )
@@ -135,10 +135,10 @@ def _host(path: Path, number: int, entry: object, shared: Mapping[str, Any]) -> 
     if place:
         host = msgspec.structs.replace(host, address=place, name=host.name or host.address)
     if not host.address:
-        raise UsageProblem(f"{path}: host {number} has no address: write `address: 10.0.0.11`")
+        raise UsageError(f"{path}: host {number} has no address: write `address: 10.0.0.11`")
     problem = _problem(host)
     if problem:
-        raise UsageProblem(f"{path}, host {number}: {problem}")
+        raise UsageError(f"{path}, host {number}: {problem}")
     return host
 
 

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import msgspec
 import urllib3
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.worlds.kubernetes import EVENT
 from sunder.harness.worlds.nodes.remote import NodeProblem, Reply
 
@@ -84,11 +84,11 @@ class Cluster:
     """A namespace of a cluster. `context` is the name of the cluster in the configuration of kubectl."""
 
     def __init__(self, context: str, namespace: str) -> None:
-        """Raises UsageProblem if the context is unknown."""
+        """Raises UsageError if the context is unknown."""
         try:
             import kubernetes
         except ModuleNotFoundError:
-            raise UsageProblem(
+            raise UsageError(
                 "Kubernetes needs a Python package: run `pip install 'sunder-db[kubernetes]'`"
             ) from None
         self._sdk = cast("Any", kubernetes)
@@ -100,7 +100,7 @@ class Cluster:
             known, _ = config.list_kube_config_contexts()
             config.load_kube_config(context=context, client_configuration=self._configuration)
         except config.ConfigException as problem:
-            raise UsageProblem(
+            raise UsageError(
                 f"the context {context!r} cannot be used: {problem}. `kubectl config get-contexts` lists the contexts"
             ) from None
         usual = next(each for each in known if each["name"] == context)["context"].get("namespace")
@@ -366,12 +366,12 @@ def open_cluster(context: str, namespace: str) -> Cluster:
 
 @cache
 def names_of_pods(context: str, namespace: str, selector: str) -> tuple[str, ...]:
-    """Returns the names of the chosen pods. Raises UsageProblem if there are none."""
+    """Returns the names of the chosen pods. Raises UsageError if there are none."""
     cluster = open_cluster(context, namespace)
     found = cluster.pods(selector)
     if not found:
         where = f"--context {context} --namespace {cluster.namespace}"
-        raise UsageProblem(
+        raise UsageError(
             f"no pod matches --kubernetes {selector}: name a label or a StatefulSet; `kubectl {where} get pods --show-labels` "
             "lists the pods"
         )

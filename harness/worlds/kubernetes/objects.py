@@ -14,7 +14,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.config.settings import UsageProblem
+from sunder.harness.config.settings import UsageError
 from sunder.harness.config.yaml_text import read_documents
 from sunder.harness.machine import screen
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem
@@ -31,21 +31,21 @@ REMOVAL_S = 90.0
 
 
 def read_manifest(path: str) -> list[dict[str, Any]]:
-    """Returns the objects that a manifest describes. Raises UsageProblem if it is invalid."""
+    """Returns the objects that a manifest describes. Raises UsageError if it is invalid."""
     found: list[dict[str, Any]] = []
     for document in read_documents(Path(path)):
         try:
             found += document["items"] if document["kind"] == "List" else [document]
             assert all(each["apiVersion"] and each["kind"] and each["metadata"]["name"] for each in found)
         except (AssertionError, KeyError, TypeError):
-            raise UsageProblem(
+            raise UsageError(
                 f"{path} is not a manifest: each object needs `apiVersion`, `kind` and a name in `metadata`"
             ) from None
     return found
 
 
 def names_in_manifest(path: str, selector: str) -> tuple[str, ...]:
-    """Returns the names of the pods that the chosen StatefulSets of a manifest will have. Raises UsageProblem if there are none."""
+    """Returns the names of the pods that the chosen StatefulSets of a manifest will have. Raises UsageError if there are none."""
     wanted = {tuple(re.split("==?", each, maxsplit=1)) for each in selector.split(",")}
     found = [
         name
@@ -58,7 +58,7 @@ def names_in_manifest(path: str, selector: str) -> tuple[str, ...]:
         for name in _pods(each)
     ]
     if not found:
-        raise UsageProblem(
+        raise UsageError(
             f"{path} has no StatefulSet for --kubernetes {selector}: give its name, or a label of its pods such as app=etcd. If an "
             "operator creates the pods, apply the file with `kubectl`, and leave --manifest out"
         )

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 import uvloop
 
-from sunder.checkers.faults import UNCONFIRMED
+from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.machine import limits
 from sunder.harness.machine.processes import interruptible
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed

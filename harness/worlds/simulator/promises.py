@@ -42,7 +42,7 @@ class Broken(msgspec.Struct, frozen=True, kw_only=True):
     """A promise that was not true when a node made it."""
 
     kind: str
-    """The kind of anomaly (checkers/promises.py)."""
+    """The kind of anomaly (checkers/dynamo/promises.py)."""
     node: str
     key: str | None = None
     ids: tuple[int | str, ...] = ()

@@ -18,7 +18,7 @@ from contextlib import closing, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from sunder.harness.config.settings import MachineProblem, UsageProblem
+from sunder.harness.config.settings import MachineProblem, UsageError
 from sunder.harness.machine import scratch
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import build
@@ -172,7 +172,7 @@ def _save(folder: Path, state: Path | None, inputs: Mapping[str, bytes], saved: 
     ):
         if machine.wait() != PAUSED or ANSWER in machine.output():
             if "request" in inputs:
-                raise UsageProblem("the run ends before this time: choose an earlier one")
+                raise UsageError("the run ends before this time: choose an earlier one")
             raise MachineProblem(f"The emulated machine ended early: {machine.last_lines()}")
         partial.mkdir()
         try:

@@ -1,6 +1,6 @@
 """Reads the formats of AWDIT, Plume and DBCop. They list the transactions of each session, but no times.
 
-Sources: github.com/lassemoldrup/AWDIT (`src/formats.rs`) and github.com/rnbguy/dbcop (`docs/history-format.md`).
+Sources: github.com/lassemoldrup/AWDIT (`src/formats.rs`) and github.com/rnbguy/dbcop (`docs/reference/history-format.md`).
 """
 
 import re

@@ -93,7 +93,7 @@ def outcome(body: bytes) -> tuple[Any, ...]:
     def known(found: Reading) -> tuple[Any, ...]:
         history = found.history
         return (
-            found.sentence,
+            found.message,
             found.model,
             history.header,
             tuple(history.events),

@@ -89,7 +89,7 @@ def at_most(seconds: float | None) -> Generator[None]:
         yield
 
 
-class Allowance:
+class ResourceLimits:
     """The limits on memory and time for judging one history."""
 
     def __init__(self, memory_bytes: int | None = None, seconds: float = SECONDS) -> None:

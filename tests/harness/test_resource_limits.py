@@ -19,8 +19,8 @@ from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude
 from sunder.harness.cli.main import cli
 from sunder.harness.cli.options import memory_bytes
 from sunder.harness.config.problems import positive_seconds
-from sunder.harness.config.settings import UsageProblem
-from sunder.harness.judging.allowance import Allowance, TimeIsUp, at_most, free_bytes
+from sunder.harness.config.settings import UsageError
+from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most, free_bytes
 from sunder.history import compiled, journal
 from sunder.history.history import History
 from sunder.history.stored import Stored
@@ -45,7 +45,7 @@ class Greedy:
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 
 
-def judged_with(checker: Any, allowed: Allowance, monkeypatch: pytest.MonkeyPatch) -> list[Verdict]:
+def judged_with(checker: Any, allowed: ResourceLimits, monkeypatch: pytest.MonkeyPatch) -> list[Verdict]:
     monkeypatch.setitem(registry.CHECKERS, "availability", checker)
     history = journal.read_journal(large_journal(200, keys=3))
     with allowed.history():
@@ -53,7 +53,7 @@ def judged_with(checker: Any, allowed: Allowance, monkeypatch: pytest.MonkeyPatc
 
 
 def test_an_endless_checker_is_stopped_at_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    endless, after = judged_with(Endless, Allowance(seconds=2), monkeypatch)
+    endless, after = judged_with(Endless, ResourceLimits(seconds=2), monkeypatch)
     assert (endless.valid, endless.judged) == (Valid.UNKNOWN, True)
     assert endless.reason == "stopped at the time limit of 2 s; raise --time"
     assert after.reason == "not started, because the time limit of 2 s was reached; raise --time"
@@ -82,13 +82,13 @@ class BrokenOffInAKernel:
 
 
 def test_stopped_compiled_code_gives_the_verdict_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    broken, _ = judged_with(BrokenOffInAKernel, Allowance(), monkeypatch)
+    broken, _ = judged_with(BrokenOffInAKernel, ResourceLimits(), monkeypatch)
     assert (broken.valid, broken.reason) == (Valid.UNKNOWN, "broken off")
 
 
 def test_a_checker_that_exceeds_the_memory_limit_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     before = resource.getrlimit(resource.RLIMIT_DATA)
-    greedy, after = judged_with(Greedy, Allowance(memory_bytes=300_000_000), monkeypatch)
+    greedy, after = judged_with(Greedy, ResourceLimits(memory_bytes=300_000_000), monkeypatch)
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
     assert greedy.valid is Valid.UNKNOWN
     assert greedy.reason == "the checker needs more memory than allowed (raise --memory)"
@@ -137,20 +137,20 @@ def test_a_file_that_takes_too_long_to_read_is_unknown(
 
 @pytest.mark.parametrize("given", ["1", "4 apples", "-1GB", "100MB", "9e99"])
 def test_an_invalid_amount_of_memory_is_refused(given: str) -> None:
-    with pytest.raises(UsageProblem, match="--memory"):
+    with pytest.raises(UsageError, match="--memory"):
         memory_bytes(given)
 
 
 @pytest.mark.parametrize("given", ["0", "-1s", "soon", "nan"])
 def test_an_invalid_duration_is_refused(given: str) -> None:
-    with pytest.raises(UsageProblem, match="--time"):
+    with pytest.raises(UsageError, match="--time"):
         positive_seconds("--time", given)
 
 
 def test_most_of_the_free_memory_is_allowed() -> None:
     free = free_bytes()
     assert free is None or free > 0
-    assert Allowance(memory_bytes=10**9).memory_bytes == 10**9
+    assert ResourceLimits(memory_bytes=10**9).memory_bytes == 10**9
 
 
 def test_judging_checkers_run_before_measuring_ones() -> None:

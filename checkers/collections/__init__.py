@@ -1,0 +1,1 @@
+"""Checks sets, carts, counters, queues, logs and generated ids."""

@@ -1,0 +1,1 @@
+"""Checks the run and the nodes of every database: faults that took effect, crashes, alarms, outages and recovery."""
