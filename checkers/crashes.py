@@ -5,14 +5,13 @@ what it did to cause it.
 """
 
 import re
-from collections.abc import Iterator
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from sunder.checkers import expected, logs
 from sunder.checkers.expected import Window
-from sunder.checkers.faults import evidence, family_of
+from sunder.checkers.faults import family_of
 from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.verdict import (
     Anomaly,
@@ -27,13 +26,10 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.alarms import REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.cluster_state import (
-    EXITED,
     OUT_OF_MEMORY,
     POD_DELETED,
     STOPPED,
     UNSEEN,
-    ClusterState,
-    read_state,
 )
 from sunder.history.history import History, Operation
 
@@ -66,9 +62,6 @@ NEAR_NS = 10_000_000_000
 EFFECT_NS = 5_000_000_000
 """The maximum time from a call of a user's fault until the exit that it causes."""
 
-ENDING = ("kill", "stop", "power-loss", "wipe", "rollback", "rot", "damage", "leave", "replace")
-"""The faults that end processes."""
-
 
 class Seen(NamedTuple):
     """An exit, and the observation that shows it."""
@@ -81,7 +74,7 @@ class Crashes:
     name = "crashes"
 
     def check(self, history: History) -> Verdict:
-        exits, down = _recorded(history) or _inferred(history)
+        exits, down = _recorded(history)
         for look in history.observed("absent"):
             down = _converted(look, dict[str, str]) | down
         try:
@@ -249,57 +242,9 @@ def _converted(look: Operation, kind: type[T]) -> T:
         ) from None
 
 
-def _recorded(history: History) -> tuple[list[Seen], dict[str, str]] | None:
+def _recorded(history: History) -> tuple[list[Seen], dict[str, str]]:
     """Returns the exits that the harness has recorded, and the nodes that were down at the end."""
     for look in history.observed("processes")[-1:]:
         processes = _converted(look, Processes)
         return [Seen(each, look) for each in processes.exits], processes.down
-    return None
-
-
-def _inferred(history: History) -> tuple[list[Seen], dict[str, str]]:
-    """Like `_recorded`, but uses the states of the cluster. Histories of earlier releases have only these."""
-    looks = [(o, state) for o in history.observed("cluster-state") if (state := read_state(o.value))]
-    if not looks:
-        raise Undecidable("the nodes' processes were not observed")
-    exits = [seen for node in history.header.nodes for seen in _exits_in_states(history, node, looks)]
-    dead = [node for node, state in looks[-1][1].processes.items() if state == "dead"]
-    return exits, dict.fromkeys(dead, EXITED)
-
-
-def _exits_in_states(
-    history: History, node: str, looks: list[tuple[Operation, ClusterState]]
-) -> Iterator[Seen]:
-    """Yields the exits of a node. A fault that ends processes is the cause of the next exit, but of no other."""
-    states = {look.index: state for look, state in looks}
-    starts = {op.index for op in expected.starts(history, node)}
-    faults = [
-        op for op in history.nemesis if op.possible and node in expected.nodes_hit(op, history.header.nodes)
-    ]
-    cause: Operation | None = None
-    is_dead, running_ns = False, 0
-    for op in sorted([*(look for look, _ in looks), *faults], key=_moment):
-        state = states.get(op.index)
-        if state is None:
-            if op.f in ENDING and not is_dead:
-                cause = op
-            elif op.index in starts or (op.f == "settle-ring" and evidence(op).get("verified")):
-                cause, is_dead, running_ns = None, is_dead and op.index not in starts, op.invoke.time
-            continue
-        was_dead, is_dead = is_dead, state.processes.get(node) == "dead"
-        if (is_dead or node in state.restarts) and not was_dead:
-            how = state.restarts.get(node) or state.exits.get(node, "")
-            why = cause.f if cause else ""
-            yield Seen(Exit(node=node, how=how, running_ns=running_ns, at_ns=op.end_ns, cause=why), op)
-            cause = None
-        elif node not in state.processes:
-            running_ns = op.invoke.time
-            # A node that leaves the cluster may exit later. All other faults have ended the process by now.
-            cause = cause if cause and (cause.f == "leave" or op.index < cause.end) else None
-
-
-def _moment(op: Operation) -> float:
-    """Returns a sort key for observations and faults. The nodes are observed before each fault, but this observation is
-    recorded after the fault's first event. The sort key puts it before the fault."""
-    fault = op.meta.get("fault")
-    return fault - 0.5 if op.meta.get("when") == "before" and isinstance(fault, int) else op.index
+    raise Undecidable("the nodes' processes were not observed")

@@ -320,7 +320,7 @@ def _bypassed(history: History, position: int) -> str:
     assert end is not None
     ends = {node for link in _links(fault) for node in link}
     looks = _looks_between(history, fault.index, end.end)
-    disturbed = any(ends & {*look.state.processes, *look.state.restarts} for look in looks)
+    disturbed = any(ends & {*look.state.processes} for look in looks)
     return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
 
 
@@ -359,8 +359,6 @@ def _looks_between(history: History, first: int, last: int) -> list[_Look]:
 class _Sign(NamedTuple):
     """Something that every observation must show until the operation `end`."""
 
-    nodes: tuple[str, ...]
-    """The nodes whose restart hides the sign for a moment."""
     is_gone: Callable[[ClusterState], bool]
     text: str
     """What an observation shows if the sign is gone."""
@@ -394,16 +392,15 @@ def _signs(history: History, position: int) -> Iterator[_Sign]:
         end = _successor(history, position)
         is_gone, text = (_carries, "carried packets") if fault.f == "partition" else (_is_sound, "was sound")
         for link in _links(fault):
-            yield _Sign(link, partial(is_gone, link), f"{'>'.join(link)} {text} again", end)
+            yield _Sign(partial(is_gone, link), f"{'>'.join(link)} {text} again", end)
     elif fault.f == "skew" and not _clocks_move(history, position):
         end = next((op for op in _later(history, position) if family_of(op) == "clock"), None)
         for node in about.get("offsets_ns") or ():
-            yield _Sign((node,), partial(_is_on_time, node), f"the clock of {node} was right again", end)
+            yield _Sign(partial(_is_on_time, node), f"the clock of {node} was right again", end)
     elif fault.f == "pause" or (HEAL_OF[fault.f] == "restart" and not _restarts_nodes(history)):
         for node in _nodes(fault):
             end = next((op for op in _later(history, position) if _may_start(op, node)), None)
-            # If another program starts a paused node again, sunder pauses it again. A killed node just runs.
-            yield _Sign((node,) if fault.f == "pause" else (), partial(_runs, node), f"{node} ran again", end)
+            yield _Sign(partial(_runs, node), f"{node} ran again", end)
 
 
 def _carries(link: tuple[str, str], state: ClusterState) -> bool:
@@ -457,9 +454,7 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | N
         return None  # observations cannot show this fault
     for look, following in pairwise([*looks[1:], None]):
         assert look is not None
-        if sign.is_gone(look.state) and (
-            sign.is_gone(following.state) if following else _is_calm(look, sign)
-        ):
+        if sign.is_gone(look.state) and (following is None or sign.is_gone(following.state)):
             return look
     return None
 
@@ -470,10 +465,6 @@ def _precedes(look: _Look, heal: Operation) -> bool:
     return look.op.meta.get("when") == "before" or (
         isinstance(injected_ns, int) and look.op.end_ns < injected_ns
     )
-
-
-def _is_calm(look: _Look, sign: _Sign) -> bool:
-    return look.state.restarts.keys().isdisjoint(sign.nodes)
 
 
 def _observed_end(history: History, position: int) -> Iterator[str]:

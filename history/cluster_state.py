@@ -35,11 +35,6 @@ class ClusterState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     processes: dict[str, Process] = {}
     """The state of each process that is not running normally. It is `unknown` if the machine did not answer."""
-    exits: dict[str, str] = {}
-    """Says how dead processes exited. Only earlier releases record this and `restarts`; see history/alarms.py."""
-    restarts: dict[str, str] = {}
-    """The nodes that exited, and that another program has restarted since the last observation. Maps each node to how
-    it exited, or to "" if this is unknown."""
     silent: tuple[str, ...] = ()
     """Nodes whose process runs but does not answer `GET /ping`."""
     clocks: dict[str, Clock] = {}

@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.history import compiled
 from sunder.history.history import History, Malformed, matched
-from sunder.history.limits import printable, regular, unreadable
+from sunder.history.limits import describe_other_version, printable, regular, unreadable
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import CHUNK_LINES, Lines, Stored, check_length, without_gc
 
@@ -131,8 +131,11 @@ def _header(line: bytes) -> Header:
     reason = f"line 1 is not a header with the format {FORMAT!r} and the version {VERSION}"
     line = line.removeprefix(BOM)
     try:
-        if len(line) <= HEADER_BYTES_MAX and _KIND.decode(line) == _Kind(FORMAT, VERSION):
+        kind = _KIND.decode(line) if len(line) <= HEADER_BYTES_MAX else _Kind()
+        if kind == _Kind(FORMAT, VERSION):
             return _HEADER.decode(line)
+        if kind.format == FORMAT and kind.version is not None:
+            raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:
         reason = f"line 1: {said(problem)}" if line.strip() else "line 1 is empty"
     raise Malformed(f"this is not a history written by sunder ({reason}); use the history.jsonl of a run")

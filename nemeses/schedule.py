@@ -28,6 +28,7 @@ from sunder.nemeses.fault import Fault, Harm, Heal, Restart, tag_of, takes_nodes
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolved
 
 FORMAT = "sunder-schedule"
+VERSION = 1
 _BYTES_MAX = 1 << 30
 
 LEFT_STARTING = "left_starting"
@@ -79,7 +80,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """
 
     format: Literal["sunder-schedule"] = FORMAT
-    version: Literal[1] = 1
+    version: int = VERSION
     name: str = "run"
     world: str = "sim"
     system: str = "dynamo"
@@ -214,10 +215,16 @@ def _content(path: Path) -> bytes:
         raise limits.unreadable(problem) from None
 
 
+class _Version(msgspec.Struct):
+    version: int = VERSION
+
+
 def _decoded(content: bytes) -> Schedule:
     if FORMAT.encode() not in content:
         raise Malformed(f"this is not a schedule (no format {FORMAT!r}); use the schedule.json of a run")
     try:
+        if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
+            raise Malformed(limits.describe_other_version(version, VERSION))
         schedule = msgspec.json.decode(content, type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(f"this is not a schedule ({said(problem)}); use the schedule.json of a run") from None

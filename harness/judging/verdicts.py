@@ -44,9 +44,8 @@ def judge(
     waives. `failure` is an error of sunder, which the history may lack.
     """
     header = history.header
-    if (
-        history.phases or not header.obligations
-    ):  # older releases list none, and a stranger may have removed some
+    # A history that a user wrote may list no obligations, and a stranger may have removed some from that of a run.
+    if history.phases or not header.obligations:
         header = with_obligations(header, is_run=bool(history.phases))
     header = with_waivers(with_checkers(header, chosen or ()), waived)
     history = with_header(history, header)

@@ -22,7 +22,6 @@ from sunder.history.op import Header
 T = TypeVar("T")
 
 FORMAT = "sunder-results"
-READABLE = range(1, run_files.VERSION + 1)
 
 ALARMS = "logs"
 
@@ -246,13 +245,10 @@ def read_run(path: Path) -> Saved:
 
 
 def _results(path: Path) -> Results:
-    """Reads a results.json file, which may come from an earlier version."""
+    """Reads a results.json file. Raises UsageProblem if it is damaged, or has another version."""
     version = _content(path, _Version).version
-    if version not in READABLE:
-        raise UsageProblem(
-            f"{path} has version {version}, and this release reads versions {READABLE[0]} to {run_files.VERSION}: "
-            "use the release that wrote it, or judge the history again with sunder check"
-        )
+    if version != run_files.VERSION:
+        raise UsageProblem(f"{path}: {limits.describe_other_version(version, run_files.VERSION)}")
     return _content(path, Results)
 
 

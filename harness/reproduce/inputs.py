@@ -11,7 +11,6 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.verdict import Anomaly, Verdict
-from sunder.harness.config import earlier
 from sunder.harness.config.settings import IN_KUBERNETES, Settings, UsageProblem, unknown
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.verdicts import judge
@@ -109,7 +108,11 @@ def read(path: Path) -> Input:
         with limits.regular(path) as file:
             begin = file.read(4096)
         if schedules.FORMAT.encode() in begin:
-            return Input(name=str(path), schedule=(schedule := _loaded(path)), settings=settings_of(schedule))
+            return Input(
+                name=str(path),
+                schedule=(schedule := schedules.load_schedule(path)),
+                settings=settings_of(schedule),
+            )
         return _history(path)
     except Malformed as problem:
         raise UsageProblem(str(problem)) from None
@@ -122,19 +125,11 @@ def of_schedule(content: Mapping[str, Any], world: str = "sim") -> Input:
     is not valid.
     """
     try:
-        schedule = _loaded(msgspec.json.encode(content))
+        schedule = schedules.load_schedule(msgspec.json.encode(content))
         here = msgspec.structs.replace(settings_of(schedule), world=world, mutant=None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
         raise UsageProblem(str(problem)) from None
-
-
-def _loaded(source: Path | bytes) -> Schedule:
-    return _converted(schedules.load_schedule(source))
-
-
-def _converted(schedule: Schedule) -> Schedule:
-    return msgspec.structs.replace(schedule, config=earlier.converted(schedule.config))
 
 
 def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
@@ -193,7 +188,7 @@ def _run(run: results.Saved) -> Input:
         raise UsageProblem(
             f"{run.folder} has no {run_files.SCHEDULE}: run the test again with `{results.repeating(run)}`"
         )
-    schedule = _loaded(file) if file.is_file() else Schedule()
+    schedule = schedules.load_schedule(file) if file.is_file() else Schedule()
     try:
         configuration.validate(run.settings, elsewhere=True)
     except UsageProblem as problem:
@@ -214,7 +209,7 @@ def _history(path: Path) -> Input:
     history = journals.read_journal(path)
     if history.torn:
         raise UsageProblem(f"{path} is truncated: {history.torn}: give the run folder instead")
-    schedule = _converted(Schedule.from_history(history))
+    schedule = Schedule.from_history(history)
     return Input(
         name=str(path),
         settings=settings_of(schedule),

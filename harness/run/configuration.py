@@ -13,7 +13,7 @@ from typing import Any, cast, get_args
 import msgspec
 
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.config import earlier, options
+from sunder.harness.config import options
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.config.settings import BUILT_IN, PLUGGABLE, Settings, UsageProblem, World, unknown
 from sunder.harness.judging.verdicts import must_be_obligations
@@ -93,7 +93,7 @@ def saved(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageProblem if they are not valid. Does not check whether a run
     with them is possible.
     """
-    return screened(settings_of(read(earlier.converted(written), source)))
+    return screened(settings_of(read(written, source)))
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:

@@ -21,7 +21,6 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.config import earlier
 from sunder.harness.config.settings import Settings, UsageProblem
 from sunder.harness.judging import run_files
 from sunder.harness.machine import screen
@@ -246,7 +245,7 @@ def read(root: Path, path: str) -> dict[str, Any]:
     if (folder / run_files.REPORT).is_file():
         row["href"] += run_files.REPORT
     settings = msgspec.json.decode(limits.stored(folder / run_files.SETTINGS), type=dict[str, Any])
-    for name, value in earlier.converted(settings).items():
+    for name, value in settings.items():
         if value != DEFAULTS.get(name) and name not in ("runs", "name"):
             pairs = [f"{key}={one}" for key, one in mapping(value).items()]
             row.setdefault(name, pairs or value)  # `checkers` shows the checkers' results, not the setting

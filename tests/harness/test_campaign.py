@@ -482,7 +482,7 @@ def test_a_file_that_is_no_campaign_database_is_refused(tmp_path: Path) -> None:
 def test_a_campaign_database_of_another_version_is_refused(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "campaign.sqlite")) as other:
         other.execute("PRAGMA user_version = 99")
-    with pytest.raises(UsageProblem, match="has version 99"):
+    with pytest.raises(UsageProblem, match="has format version 99"):
         Outcomes(tmp_path / "campaign.sqlite")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -50,22 +51,13 @@ def test_the_schedule_in_a_run_folder_is_replayed(calm: Path) -> None:
     assert inputs.read(calm / "history.jsonl").folder == calm
 
 
-def test_runs_of_earlier_versions_are_replayed(calm: Path) -> None:
-    """In runs of earlier versions, the options of the built-in store are among the general settings."""
-
-    def age(config: dict[str, Any], **constants: Any) -> None:
-        options = config.pop("options")
-        old = {"search": "bursts", "family_interval": "none", "scene": None, "by_bucket": False, "r": 3}
-        config |= {name: value for name, value in options.items() if "." not in name} | old | constants
-
-    settings = json.loads((calm / "settings.json").read_text())
-    age(settings, constant="epochs.EPOCH_BITS=1")
-    (calm / "settings.json").write_text(json.dumps(settings))
-    edited(calm, lambda s: age(s["config"], constants=[["epochs.EPOCH_BITS", 1]]), calm / "schedule.json")
-    found = inputs.read(calm)
-    assert dict(found.settings.options)["r"] == 3
-    assert found.schedule.config["options"]["epochs.EPOCH_BITS"] == 1
-    printed(["replay", str(calm)])
+@pytest.mark.parametrize(
+    ("command", "name"), [("replay", "schedule.json"), ("check", "history.jsonl"), ("report", "results.json")]
+)
+def test_a_file_of_another_format_version_is_refused(calm: Path, command: str, name: str) -> None:
+    file = calm / name
+    file.write_text(re.sub(r'"version": ?\d', '"version": 0', file.read_text(), count=1))
+    assert f"{name}: the file has format version 0, but this release" in refused([command, str(calm)])
 
 
 @pytest.mark.parametrize("words", [["--times", "2"], ["--time", "5s"]], ids=lambda words: words[0])

@@ -1,4 +1,4 @@
-"""Results follow the schema in the docs. Results of earlier releases can be read; those of later ones are refused."""
+"""Results follow the schema in the docs. Results of another version are refused."""
 
 from __future__ import annotations
 
@@ -101,36 +101,16 @@ def saved(folder: Path, **changed: Any) -> Path:
     return folder
 
 
-def test_results_of_the_first_version_are_read(tmp_path: Path) -> None:
-    old = {
-        "kind": "vanished", "key": "x", "sentence": "1 is lost", "witness": [0, 4], "why": ["written", "missing"],
-        "edges": [{"source": 0, "destination": 4, "name": "observed"}],
-    }  # fmt: skip
-    verdicts = [
-        {
-            "checker": "lost_writes",
-            "valid": "invalid",
-            "judged": True,
-            "reason": "1 is lost",
-            "anomalies": [old],
-        }
-    ]
-    read = results.read_run(saved(tmp_path, version=1, verdict="invalid", results=verdicts)).results
-    assert read is not None
-    [anomaly] = read.results[0].anomalies
-    assert (anomaly.witness, anomaly.without, anomaly.unproven) == ((0, 4), (), "")
-
-
 def test_fields_of_later_releases_are_ignored(tmp_path: Path) -> None:
     read = results.read_run(saved(tmp_path, version=2, colour="green")).results
     assert read is not None
     assert read.verdict is Valid.VALID
 
 
-@pytest.mark.parametrize("version", [0, 3, 99])
+@pytest.mark.parametrize("version", [1, 3])
 def test_results_of_another_version_are_refused_in_a_sentence(tmp_path: Path, version: int) -> None:
     with pytest.raises(UsageProblem) as problem:
         results.read_run(saved(tmp_path, version=version))
     told = str(problem.value)
-    assert f"has version {version}, and this release reads versions 1 to 2" in told
-    assert "judge the history again with sunder check" in told
+    assert f"has format version {version}, but this release of sunder reads only version 2" in told
+    assert "use the release that wrote it" in told

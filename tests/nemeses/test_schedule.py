@@ -151,7 +151,7 @@ def test_the_number_of_clients_comes_from_the_header() -> None:
         (b"[" * 50_000, "this is not a schedule"),
         (b"{}", "this is not a schedule"),
         (b'{"format":"sunder-history"}', "this is not a schedule"),
-        (b'{"format":"sunder-schedule","version":9}', "Invalid enum value 9 - at `$.version`"),
+        (b'{"format":"sunder-schedule","version":9}', "has format version 9"),
         (b'{"format":"sunder-schedule","version":1,"seeed":1}', "seeed"),
         (b'{"format":"sunder-schedule","version":1,"seed":"x"}', "this is not a schedule (Expected"),
         (b'{"format":"sunder-schedule","version":1,"concurrency":0}', "choose 1 to 10000 clients"),

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from sunder.harness.config.settings import UsageProblem
+from sunder.history.limits import describe_other_version
 
 VERSION = 6
 
@@ -74,12 +75,9 @@ CREATE TABLE untested (
     reason TEXT NOT NULL,
     PRIMARY KEY (night, system)
 ) WITHOUT ROWID;
-PRAGMA user_version = {VERSION};
-COMMIT;
-"""
 
-OPENED = """
-CREATE TABLE IF NOT EXISTS outage (
+-- The longest outage after each type of fault.
+CREATE TABLE outage (
     night INTEGER NOT NULL REFERENCES night(id),
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     fault TEXT NOT NULL,
@@ -87,7 +85,9 @@ CREATE TABLE IF NOT EXISTS outage (
     seed INTEGER NOT NULL,
     PRIMARY KEY (night, configuration, fault)
 ) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS convergence (
+
+-- The longest convergence time.
+CREATE TABLE convergence (
     night INTEGER NOT NULL REFERENCES night(id),
     configuration INTEGER NOT NULL REFERENCES configuration(id),
     agreed INTEGER NOT NULL,
@@ -95,18 +95,20 @@ CREATE TABLE IF NOT EXISTS convergence (
     seed INTEGER NOT NULL,
     PRIMARY KEY (night, configuration, agreed)
 ) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS situation (
+
+-- Situations that should occur at least once in a night.
+CREATE TABLE situation (
     night INTEGER NOT NULL REFERENCES night(id),
     name TEXT NOT NULL,
     reached INTEGER NOT NULL,
     PRIMARY KEY (night, name)
 );
-CREATE TEMP VIEW cell AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration;
+PRAGMA user_version = {VERSION};
+COMMIT;
 """
-"""The tables for the longest outage after each type of fault, for the longest convergence time, and for situations that
-should occur at least once in a night. An older database gets these tables when it is opened. Every connection also gets
-the view `cell`, which other programs cannot see.
-"""
+
+CELL = "CREATE TEMP VIEW cell AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration"
+"""A view that every connection gets. Other programs cannot see it."""
 
 
 def prepare(connection: sqlite3.Connection, path: object) -> None:
@@ -119,15 +121,12 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     if version != VERSION:
-        raise UsageProblem(
-            f"{path} has version {version}, but this release of sunder uses {VERSION}:"
-            " use the release of sunder that wrote it, or move the file away"
-        )
+        raise UsageProblem(f"{path}: {describe_other_version(version, VERSION)}, or move the file away")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
         raise UsageProblem(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
-    connection.executescript(OPENED)
+    connection.execute(CELL)
 
 
 _TYPES: dict[str, Any] = {
@@ -145,7 +144,7 @@ def verify(connection: sqlite3.Connection) -> None:
     if (found := connection.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
         raise ValueError(found)
     with closing(sqlite3.connect(":memory:")) as empty:
-        empty.executescript(SCHEMA + OPENED)
+        empty.executescript(SCHEMA)
         for (table,) in empty.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
             if (described := _described(empty, table)) != _described(connection, table):
                 raise ValueError(f"the table {table} has other columns")
