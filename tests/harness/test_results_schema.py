@@ -23,7 +23,7 @@ from sunder.harness.report.recording import Recording
 from sunder.harness.report.results import Results
 from sunder.harness.run.configuration import resolve
 
-DOCS = top() / "docs"
+DOCS = top() / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())
 
 
