@@ -27,17 +27,17 @@ if TYPE_CHECKING:
     from sunder.checkers.verdict import Valid as Valid
     from sunder.checkers.verdict import Verdict as Verdict
     from sunder.checkers.verdict import conclude as conclude
-    from sunder.harness.config.options import option as option
-    from sunder.harness.config.settings import UsageError as UsageError
-    from sunder.harness.systems.answers import Siblings as Siblings
-    from sunder.harness.systems.cluster import Cluster as Cluster
-    from sunder.harness.systems.custom import System as System
-    from sunder.harness.systems.driver import Client as Client
-    from sunder.harness.systems.driver import Node as Node
-    from sunder.harness.systems.faults import Fault as Fault
-    from sunder.harness.systems.load import Now as Now
-    from sunder.harness.systems.properties import always as always
-    from sunder.harness.systems.properties import sometimes as sometimes
+    from sunder.harness.common.options import option as option
+    from sunder.harness.common.errors import UsageError as UsageError
+    from sunder.workloads.connection import Siblings as Siblings
+    from sunder.harness.core.cluster.cluster import Cluster as Cluster
+    from sunder.harness.core.database import System as System
+    from sunder.harness.core.client import Client as Client
+    from sunder.harness.core.client import Node as Node
+    from sunder.harness.core.fault import Fault as Fault
+    from sunder.harness.core.cluster.own_load import Now as Now
+    from sunder.harness.core.properties import always as always
+    from sunder.harness.core.properties import sometimes as sometimes
     from sunder.history.generator import Generator as Generator
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op

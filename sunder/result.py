@@ -11,7 +11,7 @@ import msgspec
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.obligations import Obligation
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
-from sunder.harness.config.problems import PLUGGABLE, UsageError
+from sunder.harness.common.errors import PLUGGABLE, UsageError
 from sunder.harness.judging.histories import (
     check_file,
     check_history,
@@ -19,12 +19,12 @@ from sunder.harness.judging.histories import (
     read_operations,
     recorded_by_sunder,
 )
-from sunder.harness.run.installed_plugins import load_plugins
+from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history.formats import models as formats
 from sunder.history.history import History
 
 if TYPE_CHECKING:
-    from sunder.harness.run.test import Outcome
+    from sunder.harness.core.outcome import Outcome
 else:
     Outcome = Any  # `help(sunder.Result)` evaluates the annotations
 
@@ -75,8 +75,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run(options: Mapping[str, Any]) -> Result:
-    from sunder.harness.run import runner
-    from sunder.harness.run.configuration import resolve
+    from sunder.harness.core import runner
+    from sunder.harness.config.configuration import resolve
 
     settings = resolve(_registered(options))
     if settings.mutant is not None:
@@ -88,7 +88,7 @@ def run(options: Mapping[str, Any]) -> Result:
 
 def replay(source: str | Path | Mapping[str, Any], options: Mapping[str, Any]) -> Result:
     from sunder.harness.reproduce import inputs
-    from sunder.harness.run import runner
+    from sunder.harness.core import runner
 
     own = _registered(options)
     saved = inputs.of_schedule(source) if isinstance(source, Mapping) else inputs.read(Path(source))
@@ -101,8 +101,8 @@ def _registered(options: Mapping[str, Any]) -> dict[str, Any]:
 
     Returns the options, with names instead of these objects.
     """
-    from sunder.harness.run import plugins
-    from sunder.harness.systems import custom
+    from sunder.harness.config import plugins
+    from sunder.harness.core import database as custom
 
     load_plugins()
     given = dict(options)

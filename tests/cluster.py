@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.worlds.world import Refused, World
+from sunder.harness.core.transport import Refused
+from sunder.harness.core.world import World
 from sunder.nemeses.fault import Evidence, Fault
 
 SECOND = 1_000_000_000

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from sunder.harness.cli.main import call
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 
 ROOT = Path(__file__).parents[1]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.systems.dynamo import CONFIG, PEER_PORT, Dynamo
+from sunder.harness.databases.dynamo.database import CONFIG, PEER_PORT, Dynamo
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.program import CODE, Program

@@ -16,9 +16,9 @@ from sunder.harness.cli.main import commands
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.run.configuration import resolve, written
-from sunder.harness.systems import rare_branches
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve, written
+from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.config.registry import SYSTEMS
 
 PAGES = (
     "reference/commands.md",

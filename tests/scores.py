@@ -21,7 +21,7 @@ from sunder.harness.campaign.pool import default_workers, run_cells
 from sunder.harness.planted_bugs.apply import Mutant, top
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import wording
-from sunder.harness.run.configuration import resolve
+from sunder.harness.config.configuration import resolve
 
 SEEDS_MAX = 50
 

@@ -15,7 +15,7 @@ from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.registry import SYSTEMS
 from sunder.nemeses.fault import FAMILIES
 from sunder.workloads import FILES, WORKLOADS
 
@@ -101,7 +101,7 @@ def test_every_file_is_imported() -> None:
     text = "\n".join(path.read_text() for path in [*files, ROOT / "pyproject.toml"])
     used = set(re.findall(r"sunder(?:\.\w+)+", text))
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
-    used |= {f"sunder.harness.systems.databases.{name}" for name in SYSTEMS}  # likewise
+    used |= {f"sunder.harness.databases.{name}" for name in SYSTEMS}  # likewise
     used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
     used |= {f"sunder.workloads.{name}" for name in FILES.split()}  # loaded by name
     used |= {

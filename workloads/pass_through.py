@@ -14,7 +14,7 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.client import Client
+from sunder.workloads.invoker import Client
 from sunder.workloads.connection import Definite, Indefinite, Operations
 from sunder.workloads.workload import Options
 

@@ -8,7 +8,7 @@ import msgspec
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
-from sunder.workloads.client import Client
+from sunder.workloads.invoker import Client
 from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings
 from sunder.workloads.pass_through import Declared
 from sunder.workloads.workload import Options

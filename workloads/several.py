@@ -8,7 +8,7 @@ import msgspec
 from sunder.history.generator import Generator, any_of
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.client import Client
+from sunder.workloads.invoker import Client
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Options, Workload
 

@@ -6,7 +6,7 @@ import msgspec
 
 from sunder.history.generator import Generator
 from sunder.history.op import Process
-from sunder.workloads.client import Client
+from sunder.workloads.invoker import Client
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):

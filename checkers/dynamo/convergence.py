@@ -122,7 +122,7 @@ def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
 
 
 def _compare_answers(history: History, counts: ConvergenceCounts, measured: Measured | None) -> Verdict:
-    """Judges the comparison of all nodes' answers after the heal (harness/run/comparison.py)."""
+    """Judges the comparison of all nodes' answers after the heal (harness/core/phases/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
     for look in history.observed("answer"):
         keys.setdefault(look.key, []).append(look)

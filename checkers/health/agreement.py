@@ -2,7 +2,7 @@
 
 The time begins with the phase `recovery`, when all faults have ended and the clients have stopped. The built-in store
 shows a digest of each token range. For any other database, the harness reads every key through every node, and records
-each round as an observation `agreement` (harness/run/comparison.py).
+each round as an observation `agreement` (harness/core/phases/comparison.py).
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
 """Checks that the nodes formed one cluster. Otherwise a run tests single nodes, and its faults prove little.
 
 The best evidence is a marker: before the first fault, the harness writes a new key through one node, and reads it through
-each node (harness/systems/formation.py). Some clients cannot use a new key, such as those of one fixed queue. Then the
+each node (harness/core/cluster/formation.py). Some clients cannot use a new key, such as those of one fixed queue. Then the
 workload's own values must have passed from node to node. At the end of the run, the harness writes markers again, because
 a node may accept connections but serve nothing after a fault.
 """

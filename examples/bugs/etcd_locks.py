@@ -3,7 +3,7 @@
 import contextlib
 import time
 
-from sunder.harness.systems.databases import etcd
+from sunder.harness.databases import etcd
 
 
 class EtcdLocks(etcd.Etcd):

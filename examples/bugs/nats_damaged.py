@@ -8,7 +8,7 @@ from urllib.request import urlopen
 import nats as driver
 
 import sunder
-from sunder.harness.systems.databases import nats
+from sunder.harness.databases import nats
 
 
 class DamagedNats(nats.Nats):

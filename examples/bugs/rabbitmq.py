@@ -3,7 +3,7 @@
 from pika.spec import BasicProperties
 
 import sunder
-from sunder.harness.systems.databases import rabbitmq
+from sunder.harness.databases import rabbitmq
 
 QUICK = " -kernel net_ticktime 4"  # notice a partition after 4 s instead of a minute
 

@@ -32,9 +32,9 @@ from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunCells
 from sunder.harness.campaign.worker import Answer, may_shrink
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.report.recording import point_latest
-from sunder.harness.run.environment import revision
+from sunder.harness.report.environment import revision
 
 DATABASE = "campaign.sqlite"
 LOCK = ".lock"

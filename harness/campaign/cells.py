@@ -10,7 +10,7 @@ import msgspec
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import configuration
+from sunder.harness.config import configuration
 
 NOT_IDENTITY = ("seed", "runs", "leave_running")
 """Settings that do not change what is tested."""

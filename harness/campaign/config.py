@@ -17,20 +17,13 @@ from sunder.harness.campaign import notes
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes import webhook
-from sunder.harness.config.decoding import decode
-from sunder.harness.config.problems import positive_seconds
-from sunder.harness.config.settings import (
-    BUILT_IN,
-    IN_KUBERNETES,
-    SEED_MAX,
-    Settings,
-    UsageError,
-    World,
-    unknown,
-)
-from sunder.harness.config.yaml_text import read_yaml
-from sunder.harness.run import configuration
-from sunder.harness.systems.registry import SYSTEMS, MissingDriver, fitting, options_of_system
+from sunder.harness.common.decoding import decode
+from sunder.harness.common.errors import positive_seconds
+from sunder.harness.config.settings import BUILT_IN, IN_KUBERNETES, SEED_MAX, Settings, World
+from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import SYSTEMS, MissingDriver, fitting, options_of_system
 
 CELLS_MAX = 1_000_000
 """The maximum number of cells in a campaign. More would need too much memory."""

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.config.settings import UsageError
-from sunder.harness.config.yaml_text import read_yaml
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.report import results
 
 

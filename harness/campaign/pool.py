@@ -25,8 +25,8 @@ from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.small_runs import limit_seconds
 from sunder.harness.campaign.worker import Answer, Job, may_shrink
 from sunder.harness.config.settings import Settings
-from sunder.harness.machine import screen
-from sunder.harness.machine.child import Child
+from sunder.harness.common import screen
+from sunder.harness.common.child import Child
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 

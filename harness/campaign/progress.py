@@ -9,7 +9,7 @@ from math import inf
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.outcomes.database import Count
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 
 
 class Tally:

@@ -15,19 +15,20 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.machine.child import serve_parent
-from sunder.harness.machine.processes import exit_with_parent
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.child import serve_parent
+from sunder.harness.common.processes import exit_with_parent
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import agreement, costs, results
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
-from sunder.harness.run import configuration, plugins
-from sunder.harness.run.reseeding import RareMoments
-from sunder.harness.worlds import samples
+from sunder.harness.config import configuration, plugins
+from sunder.harness.reproduce.reseeding import RareMoments
+from sunder.harness.core import samples
 
 if TYPE_CHECKING:
-    from sunder.harness.run.test import Outcome
+    from sunder.harness.core.outcome import Outcome
 
 KEPT = (Valid.INVALID, Valid.HARNESS_ERROR)
 """The folder of a simulated run is kept only if the run has one of these verdicts. The folders of runs on real nodes

@@ -11,9 +11,9 @@ from typing import NoReturn
 
 import click
 
-from sunder.harness.config.problems import MachineProblem, UsageError, unknown
-from sunder.harness.machine import exits, processes, screen
-from sunder.harness.run.installed_plugins import load_plugins
+from sunder.harness.common.errors import MachineProblem, UsageError, unknown
+from sunder.harness.common import exits, processes, screen
+from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history import compiled
 from sunder.history.limits import short
 from sunder.history.op import BUILT_IN
@@ -133,7 +133,7 @@ def call(arguments: Sequence[str]) -> int:
 
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
-    from sunder.harness.systems.registry import SYSTEMS
+    from sunder.harness.config.registry import SYSTEMS
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from sunder.harness.config.problems import UsageError, positive_seconds
+from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.judging import resource_limits
 
 FILE = click.Path(path_type=Path)
@@ -53,7 +53,7 @@ def writing(file: Path) -> Generator[None]:
 
 def _load_plugins(context: click.Context, parameter: click.Parameter, names: tuple[str, ...]) -> None:
     if names:
-        from sunder.harness.run import plugins
+        from sunder.harness.config import plugins
 
         for name in names:
             plugins.load(name)
@@ -145,7 +145,7 @@ def with_limits(command: Callable[..., int]) -> Callable[..., int]:
     @wraps(command)
     def limited(memory: str | None, time: str | None, **rest: Any) -> int:
         from sunder.checkers.verdict import OverBudget
-        from sunder.harness.machine import exits, screen
+        from sunder.harness.common import exits, screen
 
         allowed = resource_limits.ResourceLimits(
             None if memory is None else memory_bytes(memory),

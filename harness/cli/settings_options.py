@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.options import Option, options_of
+from sunder.harness.common.options import Option, options_of
 from sunder.harness.config.settings import Settings
 
 

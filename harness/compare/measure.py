@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect, struck
-from sunder.harness.systems.driver import UNCHANGED
+from sunder.harness.core.cluster.connection import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
 from sunder.workloads.set import KEY
 

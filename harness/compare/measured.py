@@ -12,11 +12,12 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.compare import measure
 from sunder.harness.compare.measure import Death, Partition, Unmeasured, WrongClock
 from sunder.harness.compare.plan import Design
-from sunder.harness.config.settings import Settings, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
-from sunder.harness.run import configuration, plugins
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history import journal, shape
 from sunder.history.history import History, Malformed
 

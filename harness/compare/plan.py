@@ -5,10 +5,11 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from sunder.harness.config import yaml_text
-from sunder.harness.config.settings import Settings, unknown
-from sunder.harness.run import configuration
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common import yaml_text
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import unknown
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import SYSTEMS
 
 WORKLOAD = "set"
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from sunder.harness.config import yaml_text
+from sunder.harness.common import yaml_text
 
 
 class Combination(msgspec.Struct, frozen=True):

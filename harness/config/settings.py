@@ -6,14 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from sunder.harness.config.problems import (  # noqa: F401  many modules import them from here
-    PLUGGABLE,
-    MachineProblem,
-    UsageError,
-    duration_seconds,
-    nearest,
-    unknown,
-)
+from sunder.harness.common.errors import PLUGGABLE, MachineProblem, UsageError, duration_seconds, nearest, unknown
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 from sunder.nemeses.nemesis import families
@@ -110,7 +103,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Help("from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True),
     ] = None
     """The seeds that replace `seed` during the run, each with the time in seconds from which it is used
-    (harness/run/reseeding.py)."""
+    (harness/reproduce/reseeding.py)."""
     mutant: Annotated[
         str | None, Help("plant this known bug in the built-in store before the run", by_file=True)
     ] = None

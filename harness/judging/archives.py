@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import IO
 
-from sunder.harness.config.problems import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.history import limits
 
 SUFFIX = ".sunder"

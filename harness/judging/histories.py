@@ -18,7 +18,7 @@ from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
 from sunder.checkers.verdict import Valid, guaranteed
-from sunder.harness.config.problems import UsageError, unknown
+from sunder.harness.common.errors import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import head_of, history_file

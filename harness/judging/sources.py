@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from sunder.harness.config.problems import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.history import limits
 from sunder.history.formats import catalog

@@ -14,7 +14,7 @@ from sunder.checkers import registry
 from sunder.checkers.guarantees import also_read, usual_guarantee
 from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, decide, obligations, proved_by
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.problems import unknown
+from sunder.harness.common.errors import unknown
 from sunder.history.history import History
 from sunder.history.op import BUILT_IN, FAILURE, NEMESIS, Header
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict
-from sunder.harness.config.problems import duration_seconds
+from sunder.harness.common.errors import duration_seconds
 from sunder.history.history import History, Malformed
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
-from sunder.harness.run import configuration, plugins
+from sunder.harness.config import configuration, plugins
 
 REGRESSIONS = "tests/regressions"
 

@@ -25,8 +25,8 @@ from sunder.harness.report.parts import (
 from sunder.harness.report.results import Results
 from sunder.harness.report.run_data import RunData
 from sunder.harness.report.wording import count, duration, listed, mapping, plain, seconds
-from sunder.harness.run import log_lines
-from sunder.harness.worlds.samples import Sample
+from sunder.harness.core.logs import log_lines
+from sunder.harness.core.samples import Sample
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE, Header
 

@@ -20,11 +20,11 @@ import msgspec
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
-from sunder.harness.machine import processes
-from sunder.harness.machine.child import Child, serve_parent
+from sunder.harness.common import processes
+from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.planted_bugs import apply
-from sunder.harness.run import plugins
-from sunder.harness.run.test import Outcome
+from sunder.harness.config import plugins
+from sunder.harness.core.outcome import Outcome
 
 SAME = "same"
 EXCERPT_CHARACTERS = 160

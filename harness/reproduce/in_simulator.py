@@ -11,13 +11,13 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, failures
 from sunder.harness.reproduce.shrinking import Judged, Minimiser, Shrunk, guesses
-from sunder.harness.run import runner
-from sunder.harness.run.reseeding import variant
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.reproduce.reseeding import variant
+from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.schedule import Schedule
 
 VARIANTS_MAX = 8

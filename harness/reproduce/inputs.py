@@ -11,16 +11,17 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.verdict import Anomaly, Verdict
-from sunder.harness.config.settings import IN_KUBERNETES, Settings, UsageError, unknown
+from sunder.harness.config.settings import IN_KUBERNETES, Settings
+from sunder.harness.common.errors import UsageError, unknown
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
 from sunder.harness.reproduce import capsule
-from sunder.harness.run import configuration, plugins
-from sunder.harness.run.configuration import read as read_settings
-from sunder.harness.run.configuration import settings_of as settings_from
-from sunder.harness.run.plans import node_names, spare_names, with_constants_of, with_families_of
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.configuration import read as read_settings
+from sunder.harness.config.configuration import settings_of as settings_from
+from sunder.harness.core.plan import node_names, spare_names, with_constants_of, with_families_of
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import Malformed

@@ -15,15 +15,15 @@ import msgspec
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.settings import REPEATABLE, Settings
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 from sunder.harness.report.results import lasting_kind
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, failures
 from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
-from sunder.harness.run import runner
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.core.outcome import Outcome
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
 

@@ -9,9 +9,9 @@ import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.harness.reproduce import inputs, rounds
-from sunder.harness.run import runner
-from sunder.harness.run.plugins import load, load_all
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.config.plugins import load, load_all
+from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.fault import FAMILY_OF
 
 Failure = tuple[str, str, Any]

@@ -6,7 +6,7 @@ import msgspec
 
 from sunder.checkers.models import MODELS
 from sunder.harness.config.settings import REPEATABLE
-from sunder.harness.systems.driver import EMPTY_AT_FIRST, with_suffix
+from sunder.harness.core.cluster.connection import EMPTY_AT_FIRST, with_suffix
 from sunder.nemeses.schedule import Schedule, TimedOp
 
 OPERATIONS_MAX = 1_000

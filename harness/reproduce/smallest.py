@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from sunder.harness.config.settings import REPEATABLE, Settings
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 from sunder.harness.reproduce import in_simulator, inputs, on_nodes
 from sunder.harness.reproduce.regression import Failure
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.run import configuration
-from sunder.harness.systems.registry import fitting
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import fitting
 
 WHERE = {
     "sim": "in the simulator",

@@ -11,13 +11,14 @@ import msgspec
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.health.restore import Marked
-from sunder.harness.config.options import Option, options_of
+from sunder.harness.common.options import Option, options_of
 from sunder.harness.config.settings import Settings
-from sunder.harness.systems.probe import Probe
+from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.simulator.runtime import SimNode
-from sunder.harness.worlds.world import Support, SystemFault, Transport, World
+from sunder.harness.core.world import Support, SystemFault, World
+from sunder.harness.core.transport import Transport
 from sunder.history.generator import Generator
 from sunder.nemeses.fault import Evidence
 from sunder.store.runtime import Runtime

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Literal, Protocol, TypeVar
 
 import msgspec
 
-from sunder.harness.config.settings import MachineProblem
+from sunder.harness.common.errors import MachineProblem
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence

@@ -2,7 +2,7 @@
 
 import kine_pages
 
-from sunder.harness.systems.databases import etcd
+from sunder.harness.databases import etcd
 
 
 class Etcd37(etcd.Etcd):

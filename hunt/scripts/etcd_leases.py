@@ -3,7 +3,7 @@
 import zlib
 
 import sunder
-from sunder.harness.systems.databases import etcd
+from sunder.harness.databases import etcd
 
 
 class EtcdLeases(etcd.Etcd):

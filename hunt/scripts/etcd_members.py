@@ -1,7 +1,7 @@
 """etcd 3.7: a change of a member that was refused must never take effect."""
 
 import sunder
-from sunder.harness.systems.databases import etcd
+from sunder.harness.databases import etcd
 
 
 class EtcdMembers(etcd.Etcd):

@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import sunder
-from sunder.harness.systems.databases import kafka
+from sunder.harness.databases import kafka
 
 
 class KafkaGroups(kafka.Kafka):

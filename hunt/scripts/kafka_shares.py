@@ -15,7 +15,7 @@ from confluent_kafka.admin import (
 )
 
 import sunder
-from sunder.harness.systems.databases import kafka
+from sunder.harness.databases import kafka
 
 QUEUES = ("queue",)
 SETTINGS = """

@@ -9,7 +9,7 @@ import uuid
 
 from confluent_kafka import Consumer, KafkaException, Producer
 
-from sunder.harness.systems.databases import kafka
+from sunder.harness.databases import kafka
 
 SETTINGS = """
 transaction.state.log.num.partitions=1

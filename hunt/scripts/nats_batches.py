@@ -7,7 +7,7 @@ from base64 import b64decode
 from nats.js.errors import APIError
 
 import sunder
-from sunder.harness.systems.databases import nats
+from sunder.harness.databases import nats
 
 WRONG_LAST_SEQUENCE = (10071, 10164)
 NO_MESSAGE = 10037

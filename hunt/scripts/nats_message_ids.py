@@ -9,7 +9,7 @@ from urllib.request import urlopen
 from nats.js.errors import APIError
 
 import sunder
-from sunder.harness.systems.databases import nats
+from sunder.harness.databases import nats
 
 NO_MESSAGE, NO_STREAM, WRONG_LAST_ID, WRONG_LAST_SEQUENCE = 10037, 10059, 10070, 10071
 

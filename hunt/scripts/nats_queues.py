@@ -9,7 +9,7 @@ from nats.js.api import ConsumerConfig
 from nats.js.errors import APIError
 
 import sunder
-from sunder.harness.systems.databases import nats
+from sunder.harness.databases import nats
 
 ACK_WAIT = 4
 EXISTS = 10058

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from nats.js.errors import APIError
 
 import sunder
-from sunder.harness.systems.databases import nats
+from sunder.harness.databases import nats
 
 DELAY = 2
 LATE = 12

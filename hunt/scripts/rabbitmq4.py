@@ -1,7 +1,7 @@
 """RabbitMQ 4 with quorum queues, from a release whose programs are in the folder `bin`."""
 
 import sunder
-from sunder.harness.systems.databases import rabbitmq
+from sunder.harness.databases import rabbitmq
 
 
 class RabbitMQ4(rabbitmq.Rabbitmq):

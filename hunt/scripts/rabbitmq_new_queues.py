@@ -3,7 +3,7 @@
 import rabbitmq4
 
 import sunder
-from sunder.harness.systems.databases import rabbitmq
+from sunder.harness.databases import rabbitmq
 
 
 class RabbitMQNewQueues(rabbitmq4.RabbitMQ4):

@@ -1,6 +1,6 @@
 """Newer releases of some databases that sunder already knows. `reconfiguration.yaml` tests them."""
 
-from sunder.harness.systems.databases import etcd, nats, rabbitmq, zookeeper
+from sunder.harness.databases import etcd, nats, rabbitmq, zookeeper
 
 
 class Etcd37(etcd.Etcd):

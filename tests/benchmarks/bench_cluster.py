@@ -36,7 +36,7 @@ from sunder.harness.campaign.pool import Pool, run_cells  # noqa: E402
 from sunder.harness.campaign.queue import Queue  # noqa: E402
 from sunder.harness.campaign.scheduler import RunCells  # noqa: E402
 from sunder.harness.campaign.worker import Job  # noqa: E402
-from sunder.harness.run.configuration import resolve  # noqa: E402
+from sunder.harness.config.configuration import resolve  # noqa: E402
 
 FAKE = "fake_runner:run"
 IDLE_SECONDS = 5.0

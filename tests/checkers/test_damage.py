@@ -10,7 +10,7 @@ import pytest
 import sunder
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Verdict
-from sunder.harness.systems.driver import DriverConnection
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op

@@ -11,7 +11,7 @@ import sunder
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
 from sunder.harness.config.settings import Settings
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse

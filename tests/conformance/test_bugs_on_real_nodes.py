@@ -14,8 +14,8 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.pool import run_cells
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
 
 pytestmark = pytest.mark.docker
 

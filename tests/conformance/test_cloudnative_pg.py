@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from commands import ROOT, environment
 
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 
 PAGE = (ROOT / "docs/guides/cloudnative-pg.md").read_text("utf-8")
 EXAMPLE = ROOT / "examples/cloudnative-pg"

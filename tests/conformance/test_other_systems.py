@@ -11,9 +11,9 @@ from ssh_hosts import Hosts
 from sunder.checkers.health.faults import evidence
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.outcome import Outcome
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]
 

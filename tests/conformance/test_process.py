@@ -6,7 +6,7 @@ import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere
 
-from sunder.harness.worlds.world import Refused, Silence
+from sunder.harness.core.transport import Refused, Silence
 from sunder.nemeses.fault import Kill, Partition, Pause, Restart, Resume, Stop, Throttle
 from sunder.nemeses.partition import shaped
 from sunder.nemeses.series import crash_loop, rolling_restart

@@ -16,7 +16,7 @@ import pytest
 from commands import ROOT, environment
 from containers import node_image
 
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 
 PAGE = ROOT / "docs/guides/bugs.md"
 EXAMPLES = ROOT / "examples/bugs"

@@ -7,7 +7,7 @@ import pytest
 from cluster import Cluster
 from worlds import NODES, everywhere
 
-from sunder.harness.systems.membership import RingNemesis
+from sunder.harness.databases.dynamo.membership import RingNemesis
 from sunder.nemeses.fault import Join, Leave, Replace, SettleRing
 from sunder.nemeses.membership import RingFault
 

@@ -17,7 +17,7 @@ from cluster import Cluster
 from table import scenes
 from worlds import NODES
 
-from sunder.harness.systems.membership import RingNemesis
+from sunder.harness.databases.dynamo.membership import RingNemesis
 from sunder.nemeses.fault import Evidence, Fault
 
 Scene = Callable[[Cluster], Awaitable[None]]

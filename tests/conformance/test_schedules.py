@@ -10,9 +10,9 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.outcome import Outcome
 from sunder.history.history import Operation
 
 WORLDS = ["sim", pytest.param("docker", marks=pytest.mark.docker)]

@@ -16,7 +16,7 @@ from sunder.harness import run
 from sunder.harness.campaign import scheduler
 from sunder.harness.cli.main import call
 from sunder.harness.judging import verdicts
-from sunder.harness.run import plugins
+from sunder.harness.config import plugins
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def alone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def fake(alone: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    monkeypatch.setitem(sys.modules, "sunder.harness.run.runner", fake_runner)
+    monkeypatch.setitem(sys.modules, "sunder.harness.core.runner", fake_runner)
     monkeypatch.setattr(run, "runner", fake_runner, raising=False)
     monkeypatch.setattr(verdicts, "judge", fake_runner.judge)
     return fake_runner

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sunder.harness.worlds.simulator.draws import Draws
+from sunder.harness.common.draws import Draws
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace

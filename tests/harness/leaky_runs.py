@@ -13,7 +13,7 @@ from sim_toy import SECOND, Toy, ask, play, world
 
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
-from sunder.harness.run.test import Outcome
+from sunder.harness.core.outcome import Outcome
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.nemeses.schedule import Schedule

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.harness.worlds.world import Refused, Silence
+from sunder.harness.core.transport import Refused, Silence
 from sunder.store.runtime import Runtime
 
 NODES = ("n1", "n2", "n3")

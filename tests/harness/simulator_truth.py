@@ -14,8 +14,8 @@ import msgspec
 
 from sunder.checkers import verdict
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import runner
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.store import versions
 from sunder.workloads.body import id_of

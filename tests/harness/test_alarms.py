@@ -10,7 +10,7 @@ import yaml
 from containers import node_image
 
 import sunder
-from sunder.harness.systems import faults
+from sunder.harness.core.cluster import custom_faults as faults
 from sunder.nemeses.fault import FAMILY
 
 pytestmark = pytest.mark.docker

@@ -9,8 +9,8 @@ import pytest
 
 import sunder
 from sunder.harness.cli.commands.trial import Wrong, check_held_lock
-from sunder.harness.systems.answers import CHANGES, RETURNS, checked
-from sunder.harness.systems.driver import DriverConnection
+from sunder.harness.core.cluster.answers import CHANGES, RETURNS, checked
+from sunder.harness.core.cluster.connection import DriverConnection
 
 STEPS = [("append", "k0", 1), ("r", "k0", None)]
 ARGUMENTS = {"txn": (STEPS,), "generate": (), "poll": ({"partition0": 0},), "balances": (["account0"],)}

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import UsageError
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
 from sunder.nemeses.fault import FAMILIES
 
 NIGHT_SECONDS = 3_600.0

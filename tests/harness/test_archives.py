@@ -16,7 +16,7 @@ import pytest
 from commands import printed, refused
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import sources
 
 Capture = pytest.CaptureFixture[str]

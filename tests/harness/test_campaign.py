@@ -36,12 +36,13 @@ from sunder.harness.campaign.pool import Worker, run_cells
 from sunder.harness.campaign.small_runs import Shrinker
 from sunder.harness.campaign.worker import Answer, Job, work
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import Settings, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import results
 from sunder.harness.reproduce import on_nodes
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.run.configuration import resolve
+from sunder.harness.config.configuration import resolve
 
 FAKE = "fake_runner:run"
 

@@ -8,9 +8,9 @@ import pytest
 from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce import in_simulator
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.schedule import Schedule
 
 SHORT = {"combination": "register", "time": "2s", "seed": 3}

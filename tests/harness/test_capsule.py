@@ -9,7 +9,7 @@ import pytest
 from commands import command, printed, python, refused
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import sources
 from sunder.harness.report.recording import create_folder
 from sunder.harness.reproduce import capsule, inputs
@@ -181,7 +181,7 @@ class Mine(sunder.System):
 
 BEGIN = """
 from sunder.harness.report.recording import Recording
-from sunder.harness.run import configuration, plugins
+from sunder.harness.config import configuration, plugins
 Recording.begin(configuration.resolve({"system": plugins.system_in("mine.py"), "seed": 1}))
 """
 

@@ -27,10 +27,10 @@ from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import COMMANDS, call, commands
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 from sunder.harness.planted_bugs.apply import Variant
 from sunder.harness.report.recording import Recording
-from sunder.harness.run.configuration import REGISTRIES
+from sunder.harness.config.configuration import REGISTRIES
 
 pytestmark = pytest.mark.usefixtures("fake")
 
@@ -390,7 +390,7 @@ def test_colours_are_for_terminals_and_no_color_turns_them_off(
 def test_help_loads_neither_docker_nor_the_simulator_nor_the_checkers() -> None:
     script = (
         "import sys; from sunder.harness.cli.main import call; code = call(['--help'])\n"
-        "heavy = {'docker', 'networkx', 'yaml', 'rich', 'asyncio', 'sunder.harness.run.runner', 'sunder.harness.worlds.simulator',"
+        "heavy = {'docker', 'networkx', 'yaml', 'rich', 'asyncio', 'sunder.harness.core.runner', 'sunder.harness.worlds.simulator',"
         "'sunder.workloads'}\n"
         "print(code, sorted(heavy & set(sys.modules)), file=sys.stderr)"
     )

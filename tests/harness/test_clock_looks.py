@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sunder.harness.machine.wallclock import TRUE, Deviation
+from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.worlds.clocks import ClockReading, ClockReport, shows_clock_fault
 from sunder.nemeses.fault import Drift, ResetClocks, Skew, Strobe
 

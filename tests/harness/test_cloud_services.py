@@ -16,11 +16,11 @@ from virtual_world import VirtualWorld
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import runner, session
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems.registry import SYSTEMS, MissingDriver
+from sunder.harness.core import runner, session
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import SYSTEMS, MissingDriver
 from sunder.harness.worlds.nodes.transport import NodeTransport
-from sunder.harness.worlds.world import Output
+from sunder.harness.core.world import Output
 from sunder.history.alarms import Processes
 
 

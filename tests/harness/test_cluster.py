@@ -28,8 +28,8 @@ from sunder.harness.campaign.worker import Answer, Job
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.run import environment
-from sunder.harness.run.configuration import resolve
+from sunder.harness.report import environment
+from sunder.harness.config.configuration import resolve
 
 FAKE, RUNNER = "fake_runner:run", scheduler.EXECUTE
 

@@ -19,12 +19,12 @@ from sunder.harness.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.compare.measured import gives_up, summary
 from sunder.harness.compare.page import page as render
 from sunder.harness.compare.picture import picture
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.run import plugins
+from sunder.harness.config import plugins
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse

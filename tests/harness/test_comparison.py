@@ -17,10 +17,10 @@ from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import agreement
-from sunder.harness.run.final_reads import read_final_state
-from sunder.harness.run.inspection import Inspector
-from sunder.harness.run.recovery import recover
-from sunder.harness.systems.driver import DriverConnection
+from sunder.harness.core.phases.final_reads import read_final_state
+from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.core.phases.recovery import recover
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import READER, Header, Op
 from sunder.history.recorder import Recorder

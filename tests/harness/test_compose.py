@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.foreign import ForeignContainers

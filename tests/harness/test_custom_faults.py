@@ -16,9 +16,9 @@ from docker_nodes import docker_engine
 from waiting import wait_for
 
 import sunder
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 from sunder.harness.report.charts.fault_spans import read_faults
-from sunder.harness.run import nemesis
+from sunder.harness.core import nemesis
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.reap import remove
 

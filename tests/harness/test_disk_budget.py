@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.harness.config.settings import UsageError
-from sunder.harness.run import plans, runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems import dynamo
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import plan as plans, runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases.dynamo import database as dynamo
 from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 
 

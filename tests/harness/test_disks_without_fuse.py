@@ -12,7 +12,7 @@ from containers import contained, node_image
 
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
 from sunder.harness.worlds.nodes.world import NodesWorld
-from sunder.harness.worlds.world import Unsupported
+from sunder.harness.core.world import Unsupported
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FailFsync,

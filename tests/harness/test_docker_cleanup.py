@@ -18,7 +18,7 @@ import pytest
 from containers import contained, node_image, run_id
 from docker_nodes import docker_engine, held, stub_store, stub_world
 
-from sunder.harness.machine.processes import is_alive, unique_id
+from sunder.harness.common.processes import is_alive, unique_id
 from sunder.harness.worlds.containers import provider
 from sunder.harness.worlds.containers.engine import RUN_LABEL, NoEngine, engine
 from sunder.harness.worlds.containers.reap import reap_containers, remove

@@ -8,7 +8,7 @@ import pytest
 from containers import contained, node_image
 from docker_nodes import outside
 
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 from sunder.nemeses.fault import Kill, Restart
 
 pytestmark = pytest.mark.docker

@@ -10,8 +10,8 @@ import pytest
 from containers import node_image
 from docker_nodes import docker_engine
 
-from sunder.harness.config.settings import UsageError
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.containers import image, provider
 from sunder.harness.worlds.containers.image import NoImage
 from sunder.nemeses.fault import FAMILIES

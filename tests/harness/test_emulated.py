@@ -30,16 +30,19 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import MachineProblem, Settings, UsageError
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config.settings import Settings
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import regression
-from sunder.harness.run import configuration, emulated, plugins, runner
-from sunder.harness.run.plans import plan
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.run.reseeding import branch
-from sunder.harness.run.session import record
-from sunder.harness.run.test import Progress, Recorded
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.worlds.vm import requests as emulated
+from sunder.harness.core import runner
+from sunder.harness.core.plan import plan
+from sunder.harness.config.build import build_world
+from sunder.harness.reproduce.reseeding import branch
+from sunder.harness.core.session import record
+from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.vm import build, doctor, images, machine, recordings, saved
 from sunder.harness.worlds.vm.build import Content

@@ -9,7 +9,7 @@ import pytest
 from commands import printed
 
 from sunder.harness.cli.main import call
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 
 FORMATS = Path(__file__).parents[1] / "history" / "formats"
 ETCD = str(FORMATS / "porcupine" / "jepsen" / "etcd_002.log")

@@ -12,8 +12,8 @@ import yaml
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.pool import run_cells
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
 
 STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "examples").glob("*.yaml")}
 LONG = {"second-failure"}

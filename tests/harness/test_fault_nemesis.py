@@ -8,8 +8,8 @@ import pytest
 from scenes import scene
 from sim_toy import in_simulator, world
 
-from sunder.harness.run.nemesis import Budget, FaultNemesis
-from sunder.harness.run.targets import Targets
+from sunder.harness.core.nemesis import Budget, FaultNemesis
+from sunder.harness.core.targets import Targets
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.history.generator import draws
 from sunder.history.journal import MemoryJournal

@@ -14,12 +14,13 @@ import yaml
 import sunder
 from sunder.harness.campaign import config
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import Settings, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.reproduce import inputs
-from sunder.harness.run.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
+from sunder.harness.config.registry import SYSTEMS
 from sunder.nemeses import schedule as schedules
 
 EVIL: dict[str, Any] = {

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Valid
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 from sunder.history.formats import catalog
 from sunder.history.formats.edn import Keyword, text_of
 from sunder.history.history import Malformed

@@ -11,7 +11,7 @@ from commands import printed
 from two_paths import kernels_judge_every_history
 
 import sunder
-from sunder.harness.machine import exits
+from sunder.harness.common import exits
 from sunder.history import compiled
 
 Call = tuple[str, Any, Any]

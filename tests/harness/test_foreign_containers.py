@@ -20,14 +20,14 @@ from foreign_image import IMAGE, Client, Tiny, build
 from waiting import wait_for
 
 import sunder
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.build import build_world
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.node import ContainerNode
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.provider import archive
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.history.cluster_state import STOPPED
 from sunder.nemeses import fault as faults

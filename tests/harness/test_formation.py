@@ -13,9 +13,9 @@ from containers import node_image
 import sunder
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.harness.config.settings import Settings
-from sunder.harness.machine import exits
-from sunder.harness.systems import formation
-from sunder.harness.systems.custom import system_of
+from sunder.harness.common import exits
+from sunder.harness.core.cluster import formation
+from sunder.harness.core.database import system_of
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.history import History
 from sunder.history.op import PROBE, Header, Op

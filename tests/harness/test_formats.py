@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from commands import printed
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.histories import check_history, parse_options, read_histories
 from sunder.history.formats import catalog
 from sunder.history.history import Malformed

@@ -20,8 +20,8 @@ from sunder.harness.cli.main import call
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
 
 FILES = (
     run_files.RESULTS,

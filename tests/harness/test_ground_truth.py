@@ -13,7 +13,7 @@ from simulator_truth import Truth, compared
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.pool import run_cells
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.run.configuration import resolve
+from sunder.harness.config.configuration import resolve
 
 DESTRUCTIVE: dict[str, Any] = {
     "workload": "register", "nemesis": "wipe,rollback,rot,kill", "nemesis_interval": "0.4s", "time": "10s", "rate": 50,

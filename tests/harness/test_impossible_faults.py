@@ -9,7 +9,7 @@ from commands import printed
 
 from sunder.harness.cli.main import call
 from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.harness.worlds.world import Support
+from sunder.harness.core.world import Support
 
 
 @pytest.fixture

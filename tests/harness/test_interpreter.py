@@ -13,13 +13,14 @@ import pytest
 from generators import count
 from virtual_world import VirtualWorld
 
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.run.interpreter import Interpreter
-from sunder.harness.run.load import Load
-from sunder.harness.run.nemesis import FaultNemesis
-from sunder.harness.run.targets import Targets
-from sunder.harness.worlds.simulator.draws import Draws
-from sunder.harness.worlds.world import Unsupported
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.phases.load import Load
+from sunder.harness.core.nemesis import FaultNemesis
+from sunder.harness.core.targets import Targets
+from sunder.harness.common.draws import Draws
+from sunder.harness.core.world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
     MS,

@@ -20,7 +20,7 @@ from containers import node_image
 from docker_nodes import docker_engine, stub_world
 from waiting import wait_for
 
-from sunder.harness.machine import processes, scratch
+from sunder.harness.common import processes, scratch
 from sunder.harness.worlds.containers.engine import KEEP_LABEL, OWNER_LABEL, RUN_LABEL, Engine
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.nemeses.fault import FAMILIES

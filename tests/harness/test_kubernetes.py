@@ -21,10 +21,10 @@ from foreign_image import IMAGE, PORT, Client, Tiny
 from waiting import wait_for
 
 import sunder
-from sunder.harness.machine import exits
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common import exits
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.build import build_world
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.world import NodesWorld

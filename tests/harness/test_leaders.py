@@ -10,10 +10,11 @@ from typing import Any, ClassVar, cast
 import pytest
 
 import sunder
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.systems import cluster as clusters
-from sunder.harness.systems.custom import system_of
-from sunder.harness.systems.driver import DriverConnection
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster import cluster as clusters
+from sunder.harness.core.database import system_of
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.workloads.connection import Definite, Indefinite

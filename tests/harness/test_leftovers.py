@@ -14,7 +14,7 @@ import pytest
 from commands import printed
 from waiting import wait_for
 
-from sunder.harness.machine import processes, scratch
+from sunder.harness.common import processes, scratch
 
 HARNESS = [sys.executable, "-P", "-m", "sunder"]
 

@@ -15,11 +15,11 @@ import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.systems import cluster as clusters
-from sunder.harness.systems import members
-from sunder.harness.systems.cluster import Cluster
-from sunder.harness.systems.members import Members
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.core.cluster import cluster as clusters
+from sunder.harness.core.cluster import members
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.members import Members
+from sunder.harness.common.errors import NodeProblem
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.nemeses.fault import Join, Leave, Replace, SettleRing

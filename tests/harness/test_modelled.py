@@ -11,11 +11,12 @@ import pytest
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.commands import trial
-from sunder.harness.config.settings import Settings, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.run import plugins
-from sunder.harness.systems.driver import DriverConnection
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import plugins
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 from sunder.workloads import WORKLOADS

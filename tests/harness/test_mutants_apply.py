@@ -20,7 +20,7 @@ from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import DoesNotApply, Mutant, Patch
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.run.configuration import REGISTRIES, resolve
+from sunder.harness.config.configuration import REGISTRIES, resolve
 
 
 def mutant(*patches: Patch) -> Mutant:

@@ -19,8 +19,8 @@ from sunder.harness.campaign.pool import run_cells
 from sunder.harness.campaign.scheduler import EXECUTE
 from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems.dynamo_options import DynamoOptions
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.systems.system import own_options
 
 SEEDS = range(1, 51)

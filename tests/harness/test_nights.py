@@ -36,10 +36,10 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
 from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import UsageError
-from sunder.harness.run import plugins
-from sunder.harness.run.configuration import variables
-from sunder.harness.systems.registry import SYSTEMS, MissingDriver, Systems
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
+from sunder.harness.config.configuration import variables
+from sunder.harness.config.registry import SYSTEMS, MissingDriver, Systems
 from sunder.harness.systems.system import System
 
 REALLY = pool.run_cells

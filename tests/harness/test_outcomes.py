@@ -10,7 +10,7 @@ from sunder.harness.campaign.cells import Cell, CellResult
 from sunder.harness.campaign.outcomes.database import Count, Outcomes
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.worker import Answer
-from sunder.harness.run.configuration import resolve
+from sunder.harness.config.configuration import resolve
 
 
 def cell(seed: int, **flags: object) -> Cell:

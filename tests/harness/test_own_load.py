@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.config.settings import UsageError
-from sunder.harness.systems.driver import DriverConnection
-from sunder.harness.systems.load import shaped
-from sunder.harness.systems.modelled import workload
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.cluster.own_load import shaped
+from sunder.harness.config.modelled import workload
 from sunder.history.generator import SECOND, draws, sequence, stagger
 from sunder.history.op import HOLD, Op
 from sunder.workloads import WORKLOADS

@@ -13,9 +13,10 @@ import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import fault_schedule, plans, runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.inspection import Inspector
+from sunder.harness.config import fault_schedule
+from sunder.harness.core import plan as plans, runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.target import is_late, nodes_in

@@ -13,11 +13,12 @@ from commands import printed, python, refused, run_tests
 from containers import node_image
 
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import PLUGGABLE, Settings, UsageError
+from sunder.harness.common.errors import PLUGGABLE, UsageError
+from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import after_run
-from sunder.harness.run import configuration, plugins
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.systems.system import System
 from sunder.workloads import WORKLOADS
 
@@ -320,7 +321,7 @@ def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
     at_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "kazoo.client", None)
-    monkeypatch.delitem(sys.modules, "sunder.harness.systems.databases.zookeeper", raising=False)
+    monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
     monkeypatch.setitem(SYSTEMS.data, "zookeeper", System)
     (at_home / "own_keeper.py").write_text(
         "import sunder\nclass Keeper(sunder.System):\n    name = 'zookeeper'\n"

@@ -14,7 +14,7 @@ from typing import Any, cast
 import pytest
 import yaml
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem
 from sunder.harness.worlds.kubernetes.helpers import Helpers, manifest
 from sunder.harness.worlds.kubernetes.node import PodNode

@@ -17,7 +17,7 @@ from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
 from sunder.harness.judging import run_files
-from sunder.harness.run.configuration import resolve
+from sunder.harness.config.configuration import resolve
 
 
 @pytest.fixture(autouse=True)

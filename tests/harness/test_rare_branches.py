@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from sunder import store
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems import rare_branches
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases.dynamo import rare_branches
 from sunder.store import exchange
 from sunder.store.config import Config
 
@@ -82,7 +83,7 @@ def test_a_wrong_constant_is_refused(more: dict[str, str], message: str) -> None
 
 
 def test_real_nodes_get_the_constants_of_their_configuration() -> None:
-    from sunder.harness.systems.dynamo import Dynamo
+    from sunder.harness.databases.dynamo.database import Dynamo
 
     settings = resolve({"combination": "actors", "world": "docker", "seed": 1})
     assert Dynamo(settings).config("n1", {"n1": ""}) == msgspec.structs.replace(

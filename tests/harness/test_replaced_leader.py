@@ -9,9 +9,9 @@ import pytest
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems import txdb
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases import txdb
 from sunder.store.txdb.node import Node, Request
 from sunder.store.txdb.replication import NoLeader
 from sunder.store.txdb.transaction import ABSENT, Version

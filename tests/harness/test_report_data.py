@@ -20,7 +20,7 @@ from sunder.harness.report.charts import fault_spans, witness_diagram
 from sunder.harness.report.page import render
 from sunder.harness.report.parts import asset
 from sunder.harness.report.run_data import RunData
-from sunder.harness.run import log_lines
+from sunder.harness.core.logs import log_lines
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse

@@ -12,12 +12,13 @@ from commands import printed
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.worker import Job, work
-from sunder.harness.config.settings import Settings, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.report import results
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import flags, resolve
-from sunder.harness.run.reseeding import RareMoments, branch
-from sunder.harness.run.test import Outcome
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import flags, resolve
+from sunder.harness.reproduce.reseeding import RareMoments, branch
+from sunder.harness.core.outcome import Outcome
 from sunder.history.history import History
 from sunder.history.text import parse
 

@@ -10,12 +10,12 @@ import pytest
 from commands import printed
 from generators import simulate
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.plans import faults_of
-from sunder.harness.systems.registry import SYSTEMS, usual_system
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.plan import faults_of
+from sunder.harness.config.registry import SYSTEMS, usual_system
 from sunder.history.generator import SECOND, time_limit
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.fault import FAMILIES

@@ -16,13 +16,14 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
 from sunder.harness.report.page import render
-from sunder.harness.run import load, nemesis, runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.nemesis import RECENT_NS, FaultNemesis
-from sunder.harness.run.plans import faults_of
-from sunder.harness.run.test import Progress
-from sunder.harness.systems.dynamo import Dynamo
-from sunder.harness.systems.probe import Probe
+from sunder.harness.core.phases import load
+from sunder.harness.core import nemesis, runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.nemesis import RECENT_NS, FaultNemesis
+from sunder.harness.core.plan import faults_of
+from sunder.harness.core.outcome import Progress
+from sunder.harness.databases.dynamo.database import Dynamo
+from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.history.history import History

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.run import runner
-from sunder.harness.worlds import samples
-from sunder.harness.worlds.samples import Sample
+from sunder.harness.core import runner
+from sunder.harness.core import samples
+from sunder.harness.core.samples import Sample
 
 SETTINGS = Settings(
     workload="set",

@@ -11,11 +11,11 @@ import sys
 
 import pytest
 
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 
 LONG = json.dumps({"message": "a word and another " * 20})
 SHOWS_A_LINE = """
-from sunder.harness.machine import screen
+from sunder.harness.common import screen
 with screen.line() as show:
     show(lambda: "1 of 2 cells")
     screen.note("something to know")

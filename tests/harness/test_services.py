@@ -11,9 +11,9 @@ import pytest
 from ssh_hosts import Hosts, over_ssh
 
 import sunder
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.build import build_world
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.world import NodesWorld

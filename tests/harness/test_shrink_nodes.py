@@ -30,10 +30,11 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, replay
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.run import configuration, plugins, runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.test import Outcome
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core.outcome import Outcome
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header

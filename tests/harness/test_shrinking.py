@@ -28,7 +28,7 @@ from sunder.harness.reproduce.shrinking import (
     constants,
     guesses,
 )
-from sunder.harness.run.test import Outcome
+from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Kill, Partition, Restart
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp

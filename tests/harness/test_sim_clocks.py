@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from scenes import scene
 from sim_toy import SECOND, ask, in_simulator, play, world
 
-from sunder.harness.machine.wallclock import TRUE, Deviation
+from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.nemeses.fault import Drift, Evidence, Fault, ResetClocks, Skew, Strobe
 

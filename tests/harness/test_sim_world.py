@@ -13,7 +13,7 @@ from scenes import scene
 from sim_toy import MS, NODES, OK, SECOND, Toy, ask, in_simulator, play, world
 
 from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.harness.worlds.world import Refused, Silence
+from sunder.harness.core.transport import Refused, Silence
 from sunder.nemeses.fault import (
     FAMILIES,
     Evidence,

@@ -22,8 +22,8 @@ from sunder.harness.campaign.outcomes import exports, junit, message, pages, sum
 from sunder.harness.campaign.outcomes.database import Night, Outcomes
 from sunder.harness.campaign.outcomes.summary import Summary
 from sunder.harness.campaign.worker import Answer
-from sunder.harness.config.settings import UsageError
-from sunder.harness.run.configuration import resolve
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve
 
 
 @pytest.fixture

@@ -24,16 +24,19 @@ import pytest
 from scenes import scene
 
 import sunder
-from sunder.harness.config.options import Option, options_of
-from sunder.harness.config.settings import Help, Settings, UsageError
-from sunder.harness.run.configuration import flags, resolve, written
-from sunder.harness.systems import custom
-from sunder.harness.systems.custom import system_of
-from sunder.harness.systems.databases import etcd, redis
-from sunder.harness.systems.driver import DriverConnection
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common.options import Option, options_of
+from sunder.harness.common.options import Help
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import flags, resolve, written
+from sunder.harness.core import database as custom
+from sunder.harness.core.database import system_of
+from sunder.harness.databases import etcd, redis
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.systems.system import own_options
-from sunder.harness.worlds.nodes.remote import NodeProblem, Reply
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
 ADDRESSES = {f"n{i}": f"10.0.0.{i}" for i in (1, 2, 3)}

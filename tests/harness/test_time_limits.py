@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from sunder.harness.machine import limits
+from sunder.harness.common import limits
 
 
 def test_a_call_that_never_returns_is_given_up() -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems.txdb import Txdb
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.databases.txdb import Txdb
 
 
 def run(seed: int, checker: str, **settings: Any) -> Verdict:

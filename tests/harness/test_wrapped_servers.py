@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from local_shell import LocalShell
 
-from sunder.harness.systems import custom
+from sunder.harness.core import database as custom
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes import node as nodes
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from sunder.harness.campaign import config
-from sunder.harness.config.settings import UsageError
-from sunder.harness.config.yaml_text import read_yaml
-from sunder.harness.run import fault_schedule
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.config import fault_schedule
 
 LAUGHS = "\n".join(
     ["a0: &a0 [x, x]", *(f"a{i}: &a{i} [{', '.join([f'*a{i - 1}'] * 9)}]" for i in range(1, 12))]

@@ -8,7 +8,8 @@ import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from sunder.harness.worlds.world import Support, Transport
+from sunder.harness.core.world import Support
+from sunder.harness.core.transport import Transport
 from sunder.history.cluster_state import ClusterState
 from sunder.nemeses.fault import Evidence, Fault
 

@@ -22,14 +22,14 @@ from docker_nodes import docker_engine
 from foreign_image import IMAGE, Tiny
 from silent_engine import silent_engine
 
-from sunder.harness.machine import limits
-from sunder.harness.run.configuration import resolve
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common import limits
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.build import build_world
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.containers import engine
 from sunder.harness.worlds.containers.engine import labels, new_run
 from sunder.harness.worlds.containers.reap import remove
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.nemeses.fault import Kill, Restart
 

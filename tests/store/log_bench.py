@@ -6,7 +6,7 @@ from collections.abc import Coroutine, Iterator
 from typing import Any
 
 from sunder.harness.worlds.simulator.disk import Platter, SimDisk
-from sunder.harness.worlds.simulator.draws import Draws
+from sunder.harness.common.draws import Draws
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace

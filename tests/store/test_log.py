@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from log_bench import Bench
 
 from sunder.harness.worlds.simulator.disk import Platter
-from sunder.harness.worlds.simulator.draws import Draws
+from sunder.harness.common.draws import Draws
 from sunder.store.frames import framed, seed_of
 from sunder.store.log import PUT, mark
 from sunder.store.replica import packed

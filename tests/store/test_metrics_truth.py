@@ -13,7 +13,7 @@ from cluster import SECOND
 from scenes import scene
 from simulated import NODES, Scene
 
-from sunder.harness.worlds.samples import parse_metrics
+from sunder.harness.core.samples import parse_metrics
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Resume
 from sunder.store import messages, versions
 from sunder.store.config import Config

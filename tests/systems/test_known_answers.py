@@ -8,10 +8,10 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import UsageError
-from sunder.harness.run import runner
-from sunder.harness.run.configuration import resolve
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import SYSTEMS
 
 # Some drivers use deprecated functions, or leave connections open.
 pytestmark = [pytest.mark.systems, pytest.mark.filterwarnings("ignore")]

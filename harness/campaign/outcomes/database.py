@@ -14,8 +14,9 @@ import msgspec
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.cells import NOT_IDENTITY, Cell, CellResult, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
-from sunder.harness.config.settings import MachineProblem, Settings, UsageError
-from sunder.harness.run import configuration
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.config import configuration
 from sunder.history.limits import printable, short
 
 MISSED = "missed/"

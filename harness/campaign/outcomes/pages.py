@@ -18,7 +18,7 @@ from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes import exports, message
 from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night, Outcomes, Row, run_name
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import lists, results
 from sunder.harness.report.markup import Markup, el

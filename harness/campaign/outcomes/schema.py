@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
 VERSION = 6

@@ -23,12 +23,13 @@ from sunder.harness.campaign.outcomes.database import (
     Row,
     run_name,
 )
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.machine import exits
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import exits
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
-from sunder.harness.run import configuration
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import SYSTEMS
 
 Counts = dict[Valid, int]
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 
 VARIABLE = "SUNDER_WEBHOOK"
 WHEN = ("always", "change", "failure")

@@ -11,11 +11,12 @@ from sunder.harness.compare import measured, plan
 from sunder.harness.compare.measured import summary
 from sunder.harness.compare.page import page
 from sunder.harness.compare.picture import NARROW, WIDE, picture
-from sunder.harness.config.settings import MachineProblem, Settings, UsageError
-from sunder.harness.machine import exits, screen
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.common import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.run import plugins
+from sunder.harness.config import plugins
 
 PAGE = "index.html"
 PICTURES = {"picture.svg": WIDE, "picture-narrow.svg": NARROW}
@@ -60,7 +61,7 @@ def _write(rows: list[measured.Row], output: Path, command: str) -> None:
 
 def _record(settings: Settings) -> None:
     """Runs the test and saves it, without printing its verdict, because a comparison only measures."""
-    from sunder.harness.run import runner
+    from sunder.harness.core import runner
 
     recording = Recording.begin(settings)
     running.announce(settings)

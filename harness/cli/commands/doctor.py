@@ -5,16 +5,17 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.machine import exits, screen
-from sunder.harness.run.configuration import must_exist
-from sunder.harness.run.provisioning import build_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import exits, screen
+from sunder.harness.config.configuration import must_exist
+from sunder.harness.config.build import build_world
 from sunder.harness.worlds.containers import provider as containers
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.hosts import provider as machines
 from sunder.harness.worlds.hosts.inventory import read_hosts
 from sunder.harness.worlds.vm import doctor as emulated
-from sunder.harness.worlds.world import Diagnosis
+from sunder.harness.core.world import Diagnosis
 from sunder.nemeses.fault import DISRUPTIONS, FAMILIES
 
 

@@ -11,11 +11,11 @@ from string import Template
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.settings import PLUGGABLE, UsageError, unknown
-from sunder.harness.machine import exits, screen
+from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.common import exits, screen
 from sunder.harness.report import next_steps
-from sunder.harness.run import plugins
-from sunder.harness.run.configuration import REGISTRIES
+from sunder.harness.config import plugins
+from sunder.harness.config.configuration import REGISTRIES
 
 
 class _Template(Template):

@@ -13,9 +13,9 @@ from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.outcomes.database import NotWritten, opened
 from sunder.harness.cli.options import FILE, count_option, option
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.machine import exits, processes, scratch, screen
+from sunder.harness.common import exits, processes, scratch, screen
 from sunder.harness.report import results, wording
 from sunder.harness.report.recording import discard_folder
 from sunder.harness.web import site
@@ -168,7 +168,7 @@ def _reap_hosts(path: Path, dry_run: bool) -> tuple[list[str], list[str]]:
     """
     from sunder.harness.worlds.hosts import reservations
     from sunder.harness.worlds.hosts.inventory import read_hosts
-    from sunder.harness.worlds.nodes.remote import NodeProblem
+    from sunder.harness.common.errors import NodeProblem
 
     removed: list[str] = []
     problems: list[str] = []

@@ -14,10 +14,11 @@ from sunder.harness.campaign.config import seeds_of
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, count_option, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.config.problems import positive_seconds
-from sunder.harness.config.settings import REPEATABLE, Settings, UsageError
+from sunder.harness.common.errors import positive_seconds
+from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import resource_limits, run_files
-from sunder.harness.machine import exits, screen
+from sunder.harness.common import exits, screen
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import next_commands
@@ -25,10 +26,10 @@ from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.run import configuration, plugins
-from sunder.harness.run import environment as surroundings
-from sunder.harness.run.reseeding import branch, variant
-from sunder.harness.run.test import Outcome
+from sunder.harness.config import configuration, plugins
+from sunder.harness.report import environment as surroundings
+from sunder.harness.reproduce.reseeding import branch, variant
+from sunder.harness.core.outcome import Outcome
 from sunder.history import journal as journals
 from sunder.nemeses import schedule as schedules
 
@@ -108,7 +109,7 @@ def replay(
 
 def open_shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds: float) -> int:
     """Repeats a run in the emulated machine up to this time, and opens a shell there. Changes no saved run."""
-    from sunder.harness.run import emulated
+    from sunder.harness.worlds.vm import requests as emulated
 
     if settings.world != "vm":
         raise UsageError(
@@ -129,7 +130,7 @@ def run_branches(settings: Settings, seconds: float, seeds: list[int]) -> int:
     cells = {Cell(branch(settings, seconds, seed)): seed for seed in seeds}
     configuration.validate(next(iter(cells)).settings)
     if settings.world == "vm":
-        from sunder.harness.run import emulated
+        from sunder.harness.worlds.vm import requests as emulated
 
         emulated.prepare(settings, seconds)
     codes: list[int] = []
@@ -191,7 +192,7 @@ def attempt(
 
     Raises UsageError if the replay takes longer than `seconds_max` in the simulator.
     """
-    from sunder.harness.run import runner
+    from sunder.harness.core import runner
     from sunder.harness.worlds.vm import recordings
 
     simulated = settings.world == "sim"

@@ -6,7 +6,7 @@ import click
 import yaml
 
 from sunder.harness.cli.options import option
-from sunder.harness.machine import exits, screen
+from sunder.harness.common import exits, screen
 from sunder.harness.worlds.kubernetes.rights import manifests
 
 

@@ -23,19 +23,20 @@ from sunder.checkers.registry import PROMISES
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings, UsageError
-from sunder.harness.config.yaml_text import read_yaml
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.judging import run_files
-from sunder.harness.machine import exits, processes, screen
+from sunder.harness.common import exits, processes, screen
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import agreement, costs, coverage, next_steps, results
 from sunder.harness.report.explanation import explain_worst
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.wording import count
-from sunder.harness.run import configuration, fault_schedule, plugins
-from sunder.harness.run.plans import node_names
-from sunder.harness.run.test import Outcome, Progress
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, fault_schedule, plugins
+from sunder.harness.core.plan import node_names
+from sunder.harness.core.outcome import Outcome, Progress
+from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header
 
@@ -182,7 +183,7 @@ def execute(settings: Settings, *, as_json: bool) -> int:
     If a run in the simulator fails, repeats it to check that the same seed gives the same history.
     """
     from sunder.harness.reproduce.determinism import SAME
-    from sunder.harness.run import runner
+    from sunder.harness.core import runner
     from sunder.harness.worlds.vm import recordings
 
     recording = Recording.begin(settings)
@@ -448,7 +449,7 @@ def common_errors(history: History) -> list[str]:
 
 def show_plan(settings: Settings) -> int:
     """Prints the faults that a run with these settings would inject."""
-    from sunder.harness.run.plans import faults_of
+    from sunder.harness.core.plan import faults_of
 
     assert settings.seed is not None
     screen.lines(fault_schedule.written(faults_of(settings, settings.seed)).rstrip())

@@ -15,15 +15,16 @@ from sunder.checkers.health.formation import Formed
 from sunder.checkers.registry import check_all
 from sunder.harness.cli.options import FILE, count_option
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import Settings, UsageError
-from sunder.harness.machine import exits, screen
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import exits, screen
 from sunder.harness.report.wording import count
-from sunder.harness.run import configuration, plugins
-from sunder.harness.run.plans import workload_options
-from sunder.harness.run.provisioning import build_world
-from sunder.harness.systems import custom
-from sunder.harness.systems.driver import UNCHANGED, DriverConnection
-from sunder.harness.systems.registry import SYSTEMS
+from sunder.harness.config import configuration, plugins
+from sunder.harness.core.plan import workload_options
+from sunder.harness.config.build import build_world
+from sunder.harness.core import database as custom
+from sunder.harness.core.cluster.connection import UNCHANGED, DriverConnection
+from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.history import journal
 from sunder.history.generator import draws, sequence

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.harness.worlds.samples import PERIOD_NS, Sample
+from sunder.harness.core.samples import PERIOD_NS, Sample
 
 Nodes = Mapping[str, Mapping[str, float]]
 """The metrics of each node that answered."""

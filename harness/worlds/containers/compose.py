@@ -19,8 +19,8 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.harness.config.settings import UsageError, duration_seconds
-from sunder.harness.config.yaml_text import read_yaml
+from sunder.harness.common.errors import UsageError, duration_seconds
+from sunder.harness.common.yaml_text import read_yaml
 
 DEFAULT = "default"
 """The network of a service that lists no networks."""

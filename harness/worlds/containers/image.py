@@ -20,8 +20,8 @@ from typing import Any
 
 import docker.errors
 
-from sunder.harness.config.settings import UsageError
-from sunder.harness.machine import limits, processes, scratch
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import limits, processes, scratch
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     BUILD_S,
@@ -34,9 +34,10 @@ from sunder.harness.worlds.containers.engine import (
     run_once,
 )
 from sunder.harness.worlds.nodes.dependencies import REQUIRED, fetch, requirements
-from sunder.harness.worlds.nodes.program import CODE, DIRECTORY, FOLDER, JARS, SITE
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
+from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.worlds.nodes.provider import pack
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 
 IMAGE = "sunder-node"
 SYSTEM_IMAGE = "sunder-system"

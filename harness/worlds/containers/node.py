@@ -26,8 +26,9 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.nodes.node import POLL_S_MAX, SHARED_FOLDERS, NotReady, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import VERSION, Program
-from sunder.harness.worlds.nodes.remote import Reply
-from sunder.harness.worlds.processes import Signal, State
+from sunder.harness.core.world import Reply
+from sunder.harness.worlds.processes import Signal
+from sunder.harness.core.world import State
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
 
 SDK_FILE = "/sunder-assertions.jsonl"

@@ -16,7 +16,7 @@ from zlib import crc32
 import docker.errors
 import docker.types
 
-from sunder.harness.machine import processes, scratch
+from sunder.harness.common import processes, scratch
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.compose import DEFAULT, Project, Service
 from sunder.harness.worlds.containers.engine import (
@@ -37,10 +37,11 @@ from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, re
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
-from sunder.harness.worlds.nodes.program import DIRECTORY, LOG, Program
+from sunder.harness.core.declaration import DIRECTORY
+from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, archive
 from sunder.harness.worlds.nodes.remote import Remote
-from sunder.harness.worlds.world import Check, Diagnosis, Support
+from sunder.harness.core.world import Check, Diagnosis, Support
 
 T = TypeVar("T")
 

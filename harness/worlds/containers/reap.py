@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 import docker.errors
 import msgspec
 
-from sunder.harness.machine import limits
-from sunder.harness.machine.processes import is_alive
+from sunder.harness.common import limits
+from sunder.harness.common.processes import is_alive
 from sunder.harness.worlds.containers.engine import (
     GUARD,
     GUARDS_LABEL,

@@ -11,7 +11,7 @@ import warnings
 from typing import Any, cast
 
 from sunder.harness.worlds.hosts.inventory import Host
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")  # ignore warnings that paramiko imports deprecated ciphers

@@ -11,9 +11,9 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.harness.config.decoding import decode
-from sunder.harness.config.settings import UsageError
-from sunder.harness.config.yaml_text import read_yaml
+from sunder.harness.common.decoding import decode
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.worlds.nodes.agents.host import has_address
 
 SSH_CONFIG = Path("~/.ssh/config")

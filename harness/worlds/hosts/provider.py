@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import closing
 from pathlib import Path
 
-from sunder.harness.machine import limits, scratch
+from sunder.harness.common import limits, scratch
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.service import ServiceNode
@@ -21,9 +21,10 @@ from sunder.harness.worlds.nodes.mechanism import common
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import SITE, Program
 from sunder.harness.worlds.nodes.provider import Provider, pack
-from sunder.harness.worlds.nodes.remote import NodeProblem, write_file
-from sunder.harness.worlds.processes import concurrently
-from sunder.harness.worlds.world import Check, Diagnosis, Support
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.nodes.remote import write_file
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Check, Diagnosis, Support
 
 LOGGER = logging.getLogger(__name__)
 

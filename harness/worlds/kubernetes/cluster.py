@@ -18,9 +18,10 @@ from urllib.parse import urlsplit
 import msgspec
 import urllib3
 
-from sunder.harness.config.settings import UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.kubernetes import EVENT
-from sunder.harness.worlds.nodes.remote import NodeProblem, Reply
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply
 
 ANSWER_S = 10.0
 """The maximum time for an answer of the API server."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
-from sunder.harness.machine import limits
+from sunder.harness.common import limits
 from sunder.harness.worlds.kubernetes import OPERATOR
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem, Pod, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import CUT_S, HEAL_S, START_S, Helpers
@@ -24,9 +24,10 @@ from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.observer import probe_links
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.nodes.remote import NodeProblem
-from sunder.harness.worlds.processes import concurrently, mechanisms
-from sunder.harness.worlds.world import Support
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.worlds.processes import mechanisms
+from sunder.harness.core.world import Support
 from sunder.nemeses.fault import FAMILIES
 
 LOGGER = logging.getLogger(__name__)

@@ -11,7 +11,8 @@ from sunder.harness.worlds.nodes import agents
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME
 from sunder.harness.worlds.nodes.provider import pack
-from sunder.harness.worlds.nodes.remote import NodeProblem, print_file
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.nodes.remote import print_file
 
 ANSWER_S = 15
 """The maximum time for an answer, in seconds. It includes the time that the program needs to start before its first

@@ -9,8 +9,8 @@ from collections.abc import Collection, Sequence
 from importlib import metadata
 from pathlib import Path
 
-from sunder.harness.machine import limits
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
 
 REQUIRED = ("httptools", "msgspec", "numpy", "uvloop", "xxhash")
 """The packages that the store imports."""

@@ -8,7 +8,7 @@ from sunder.harness.worlds.nodes.mechanisms.links import Partitioner
 from sunder.harness.worlds.nodes.mechanisms.traffic import Traffic
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.processes import mechanisms
-from sunder.harness.worlds.world import BY_THE_SYSTEM, Support
+from sunder.harness.core.world import BY_THE_SYSTEM, Support
 from sunder.nemeses.fault import FAMILIES
 
 MECHANISMS: tuple[type[Mechanism], ...] = (Partitioner, Clocks, Traffic, Disks, ClientLinks)

@@ -5,7 +5,7 @@ import socket
 import threading
 from collections.abc import Callable
 
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 
 RENEW_S = 3.0
 """Seconds between renewals of a machine's lease."""

@@ -15,7 +15,7 @@ from operator import eq
 from shlex import join, quote
 
 from sunder.harness.worlds.nodes.remote import Remote
-from sunder.harness.worlds.world import Output, Written
+from sunder.harness.core.world import Output, Written
 
 FILES_MAX = 40
 BYTES_MAX = 64_000_000

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
 from sunder.harness.worlds.nodes.node import RunningNode
-from sunder.harness.worlds.processes import from_each
-from sunder.harness.worlds.world import Support
+from sunder.harness.common.tasks import from_each
+from sunder.harness.core.world import Support
 from sunder.history.cluster_state import Clock
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence

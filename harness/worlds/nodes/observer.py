@@ -20,8 +20,8 @@ from sunder.harness.worlds.link_quality import Quality, Train, faster, link_stat
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
-from sunder.harness.worlds.nodes.remote import NodeProblem
-from sunder.harness.worlds.processes import concurrently, from_each
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently, from_each
 from sunder.history.cluster_state import SLOW_NS, Clock, ClusterState, Process
 from sunder.nemeses.base import Link
 

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
-from sunder.harness.worlds.world import Support
+from sunder.harness.core.world import Support
 
 T = TypeVar("T")
 

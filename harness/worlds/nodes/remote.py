@@ -6,8 +6,8 @@ import shlex
 import socket
 from typing import NamedTuple
 
-from sunder.harness.config.settings import MachineProblem
-from sunder.harness.machine import limits
+from sunder.harness.common.errors import MachineProblem
+from sunder.harness.common import limits
 
 TIMEOUT_S = 20.0
 FINISH_S = 2.0

@@ -15,27 +15,21 @@ import msgspec
 import uvloop
 
 from sunder.checkers.health.faults import UNCONFIRMED
-from sunder.harness.machine import limits
-from sunder.harness.machine.processes import interruptible
+from sunder.harness.common import limits
+from sunder.harness.common.processes import interruptible
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode, explained
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode
+from sunder.harness.common.tasks import explained
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, Program, Programs
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.transport import NodeTransport
-from sunder.harness.worlds.processes import Processes, concurrently, from_each, restart, states
-from sunder.harness.worlds.world import (
-    Output,
-    Refused,
-    Silence,
-    Support,
-    SystemFault,
-    Unsupported,
-    Written,
-    by_others,
-)
+from sunder.harness.worlds.processes import Processes, restart, states
+from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.world import Output, Support, SystemFault, Unsupported, Written, by_others
+from sunder.harness.core.transport import Refused, Silence
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER
@@ -53,7 +47,7 @@ LAST_ANSWER_S = 10.0
 
 
 class NodesWorld:
-    """Implements sunder.harness.worlds.world.World."""
+    """Implements sunder.harness.core.world.World."""
 
     def __init__(
         self,

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from heapq import heappush
 
-from sunder.harness.worlds.simulator.draws import Draws, Latencies, moment, table_of
+from sunder.harness.common.draws import Draws, Latencies, moment, table_of
 from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace

@@ -12,7 +12,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from sunder.harness.worlds.link_quality import Quality, Train, measure
-from sunder.harness.worlds.simulator.draws import Draws, moment
+from sunder.harness.common.draws import Draws, moment
 from sunder.nemeses.fault import Impair
 
 SEGMENT_BYTES = 1_448

@@ -10,19 +10,19 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from sunder.harness.machine.wallclock import Deviation
+from sunder.harness.common.wallclock import Deviation
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
 from sunder.harness.worlds.processes import Processes, mechanisms
-from sunder.harness.worlds.simulator.draws import Draws, moment
+from sunder.harness.common.draws import Draws, moment
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.worlds.world import SystemFault, Unsupported, by_others
+from sunder.harness.core.world import SystemFault, Unsupported, by_others
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientLinkFault

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from itertools import combinations
 from typing import cast
 
-from sunder.harness.machine.wallclock import TRUE
+from sunder.harness.common.wallclock import TRUE
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store import promises

@@ -17,9 +17,9 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.machine.processes import handling, interruptible
+from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.worlds.link_quality import Train, link_states
-from sunder.harness.worlds.simulator.draws import Draws, Latencies, table_of
+from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
@@ -29,7 +29,7 @@ from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
 from sunder.harness.worlds.simulator.situations import Situations
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.worlds.world import BY_THE_SYSTEM, Output, Support, Written
+from sunder.harness.core.world import BY_THE_SYSTEM, Output, Support, Written
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
@@ -99,7 +99,7 @@ def _signals_between_events(loop: SimLoop, main: asyncio.Task[Any]) -> Generator
 
 
 class SimWorld:
-    """Implements sunder.harness.worlds.world.World. Each simulated world can run only once."""
+    """Implements sunder.harness.core.world.World. Each simulated world can run only once."""
 
     name = "sim"
 

@@ -19,7 +19,7 @@ from typing import IO, Any, NamedTuple
 
 import docker.errors
 
-from sunder.harness.machine import scratch
+from sunder.harness.common import scratch
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.engine import BUILD_S, UNCONFINED, labels, new_run, open_engine
 from sunder.harness.worlds.nodes.dependencies import fetch, requirements

@@ -28,7 +28,7 @@ python3 /opt/sunder/ports.py
 
 mkdir -p /opt/sunder/code
 python3 /opt/sunder/ports.py code | tar -xz -C /opt/sunder/code
-python3 -m sunder.harness.run.guest
+python3 -m sunder.harness.worlds.vm.guest
 echo "sunder has ended with status $?"
 sleep 1
 echo o >/proc/sysrq-trigger

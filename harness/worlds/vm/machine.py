@@ -23,7 +23,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from sunder.harness.config.settings import MachineProblem
+from sunder.harness.common.errors import MachineProblem
 
 QEMU = "qemu-system-x86_64"
 INSTALL = "install QEMU (apt-get install qemu-system-x86)"

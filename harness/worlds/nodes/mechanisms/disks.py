@@ -15,8 +15,8 @@ from sunder.harness.worlds.nodes.agents.disk.journal import READ_BYTES, Draws
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
-from sunder.harness.worlds.processes import concurrently
-from sunder.harness.worlds.world import Support
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
 

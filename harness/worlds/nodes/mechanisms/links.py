@@ -20,8 +20,8 @@ from sunder.harness.worlds.nodes.agents.traffic import TRAIN_PORT
 from sunder.harness.worlds.nodes.mechanism import Mechanism, common
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import probe_links
-from sunder.harness.worlds.processes import concurrently
-from sunder.harness.worlds.world import Support
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.partition import PartitionFault

@@ -20,8 +20,8 @@ from sunder.harness.worlds.nodes.agents import traffic as program
 from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import send_trains
-from sunder.harness.worlds.processes import concurrently
-from sunder.harness.worlds.world import Support, Unsupported
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support, Unsupported
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.network import Impair, NetworkFault, ResetConnections, RestoreLinks

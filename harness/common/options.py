@@ -1,0 +1,304 @@
+"""Turns the declared settings into options, which have a name and can read and write values as text."""
+
+from __future__ import annotations
+
+import math
+import re
+import typing
+from collections.abc import Callable, Mapping
+from functools import cache
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, cast, get_args, get_origin
+
+import msgspec
+
+from sunder.harness.common.options import Help
+from sunder.harness.common.errors import UsageError, duration_seconds, unknown
+
+METAVAR_MAX = 24
+"""The maximum length of a list of possible values in the help. Longer lists are not shown."""
+
+
+class Form(msgspec.Struct, frozen=True):
+    """How to read and write values of one type. `read` raises ValueError for an invalid value."""
+
+    read: Callable[[Any], Any]
+    write: Callable[[Any], Any] = lambda value: value
+    metavar: str = ""
+    choices: tuple[Any, ...] = ()
+    """All possible values, if there are only a few."""
+
+
+class Option(Help, frozen=True, kw_only=True):
+    """One setting as users see it: a flag, a key in settings files and an environment variable."""
+
+    field: str
+    form: Form
+    default: Any
+
+    @property
+    def help(self) -> str:
+        """The help text of the option, including the default."""
+        if not self.description or self.default in (None, False, ()):
+            return self.description
+        return f"{self.description}  [default: {self.text(self.default)}]"
+
+    @property
+    def key(self) -> str:
+        """The name in settings files and in Python."""
+        return without_unit(self.field)
+
+    @property
+    def variable(self) -> str:
+        return f"SUNDER_{self.key.upper()}"
+
+    def read(self, value: Any) -> Any:
+        """Reads a value that a user wrote. Raises ValueError if the value is invalid or out of range."""
+        found = self.form.read(value)
+        if isinstance(found, int | float) and not self.low <= found <= self.high:
+            limit = (
+                f"at least {self.text(self.low)}" if found < self.low else f"at most {self.text(self.high)}"
+            )
+            raise ValueError(f"choose {limit}")
+        return found
+
+    def text(self, value: Any) -> str:
+        """Returns a value as users write it on the command line. Returns "" if there is no value."""
+        return "" if value is None else _flat(self.form.write(value))
+
+
+def _flat(written: Any) -> str:
+    if isinstance(written, list):
+        return ",".join(cast("list[str]", written))
+    if isinstance(written, dict):
+        return ",".join(f"{name}={_flat(v)}" for name, v in cast("dict[str, Any]", written).items())
+    return _word(written)
+
+
+def _word(value: Any) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+@cache
+def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
+    """Returns an option for each field of the struct that has a `Help`."""
+    hints = typing.get_type_hints(struct, include_extras=True)
+    found: list[Option] = []
+    for field in msgspec.structs.fields(struct):
+        if get_origin(hints[field.name]) is not Annotated:
+            continue
+        hint, help = get_args(hints[field.name])
+        unit = field.name.rpartition("_")[2]
+        form = UNITS[unit] if unit in UNITS else form_of(hint)
+        described = msgspec.structs.replace(
+            help,
+            name=help.name or without_unit(field.name).replace("_", "-"),
+            metavar=help.metavar or form.metavar,
+            by_file=_is_harmless(hint) if help.by_file is None else help.by_file,
+        )
+        more: dict[str, Any] = {"field": field.name, "form": form, "default": field.default}
+        found.append(Option(**msgspec.structs.asdict(described), **more))
+    return tuple(found)
+
+
+def option(description: str, default: Any, *others: Any) -> Any:
+    """Declares an option of a client or system, such as `acks = sunder.option("replicas that must store a record",
+    "all", "1")`.
+
+    Users choose its value with `--option acks=1`, and the methods find it in `self.acks`. If `others` are given, users
+    can choose only the default or one of these values. Otherwise, any value of the default's type is allowed.
+    Raises UsageError for values that users cannot write.
+    """
+    for value in (default, *others):
+        if type(value) not in (int, float, bool, str):
+            raise UsageError(f"the value of an option must be a number, text, True or False, not {value!r}")
+    form = _choice((default, *others)) if others else form_of(type(default))
+    return Option(
+        description=description,
+        metavar=form.metavar,
+        field="",
+        form=form,
+        default=default,
+        by_file=bool(others) or not isinstance(default, str),
+    )
+
+
+def declared(cls: type) -> dict[str, Option]:
+    """Returns the options that a class declares with `option`, and replaces each attribute by its default."""
+    found = {
+        name: msgspec.structs.replace(each, name=name, field=name)
+        for name, each in vars(cls).items()
+        if isinstance(each, Option)
+    }
+    for name, each in found.items():
+        setattr(cls, name, each.default)
+    return found
+
+
+def read(
+    options: Mapping[str, Option], written: Mapping[str, Any], kind: str, place: str = ""
+) -> dict[str, Any]:
+    """Reads settings as users write them. Returns a dict from key to value.
+
+    `options` has the known settings by key. Error messages use `kind` to name the settings, and `place` to say where
+    they were written. Raises UsageError for an unknown key or an impossible value.
+    """
+    found: dict[str, Any] = {}
+    for name, value in written.items():
+        option = options.get(key := name.replace("-", "_"))
+        if option is None:
+            raise unknown(kind, name, options)
+        if value is not None:
+            try:
+                found[key] = option.read(value)
+            except ValueError as problem:
+                raise UsageError(f"{place}{name} cannot be {value!r}: {problem}") from None
+    return found
+
+
+def _is_harmless(hint: Any) -> bool:
+    """Returns whether values of this type are numbers, switches or words from a list."""
+    return _bare(hint) in (int, float, bool) or get_origin(_bare(hint)) is Literal
+
+
+def _bare(hint: Any) -> Any:
+    """Returns the type without None: `int` for `int | None`."""
+    if get_origin(hint) is UnionType:
+        (hint,) = (part for part in get_args(hint) if part is not NoneType)
+    return hint
+
+
+def form_of(hint: Any) -> Form:
+    """Returns how values of this type are read and written."""
+    hint = _bare(hint)
+    return _choice(get_args(hint)) if get_origin(hint) is Literal else FORMS[hint]
+
+
+def _integer(value: Any) -> int:
+    if isinstance(value, int) and not isinstance(value, bool):
+        return value
+    if isinstance(value, str) and re.fullmatch(r"[+-]?\d+", value.strip()):
+        return int(value)
+    raise ValueError("write a whole number")
+
+
+def _integers(value: Any) -> tuple[int, ...]:
+    several = cast("list[object]", value) if isinstance(value, list) else [value]
+    return tuple(map(_integer, several))
+
+
+def _megabytes(value: Any) -> int:
+    found = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([MG]B)", str(value).strip().upper())
+    if not found:
+        raise ValueError("write a size such as 500MB or 2GB")
+    return int(float(found[1]) * (1000 if found[2] == "GB" else 1))
+
+
+def _number(value: Any) -> float:
+    try:
+        number = math.nan if isinstance(value, bool) else float(value)
+    except (TypeError, ValueError):
+        number = math.nan
+    if not math.isfinite(number):
+        raise ValueError("write a number")
+    return number
+
+
+def _switch(value: Any) -> bool:
+    word = str(value).strip().lower()
+    if isinstance(value, bool | str) and word in ("true", "yes", "on", "1", "false", "no", "off", "0"):
+        return word in ("true", "yes", "on", "1")
+    raise ValueError("write true or false")
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, str) and value:
+        return value
+    raise ValueError("write a name")
+
+
+def _names(value: Any) -> tuple[str, ...]:
+    """Reads names from `a,b` or a list. `none` means no names."""
+    if isinstance(value, str):
+        names = tuple(part.strip() for part in value.split(","))
+    elif isinstance(value, list | tuple):
+        names = tuple(str(part) for part in cast("list[object]", value))
+    else:
+        names = ("",)
+    if names in (("none",), ()):
+        return ()
+    if not all(names):
+        raise ValueError("separate the names with commas, or write `none`")
+    return tuple(dict.fromkeys(names))
+
+
+def _pairs(value: Any) -> tuple[tuple[str, Any], ...]:
+    """Reads options of a system, such as `n=5,w=3` or a dict. Leaves their values as text, because their types depend
+    on the system.
+    """
+    if isinstance(value, str):
+        parts = (part.partition("=") for part in value.split(","))
+        value = {name.strip(): each.strip() for name, _, each in parts}
+    if not isinstance(value, dict) or "" in value or "" in value.values():
+        raise ValueError("write a value for each name, such as n=5,w=3")
+    return tuple((str(name).replace("-", "_"), each) for name, each in cast("dict[Any, Any]", value).items())
+
+
+def _later_seeds(value: Any) -> tuple[tuple[float, int], ...]:
+    """Reads the later seeds of a run, each with the time from which it is used, such as `12s:99,20s:7`."""
+    found = re.findall(r"([^,:]+):(\d{1,19})(?:,|$)", str(value))
+    if not found or ",".join(map(":".join, found)) != value:
+        raise ValueError("write a time and a seed, such as 12s:99")
+    seeds = tuple((duration_seconds(time), int(seed)) for time, seed in found)
+    times = [time for time, _ in seeds]
+    if times != sorted({time for time in times if time > 0}):
+        raise ValueError("write the times in order")
+    return seeds
+
+
+def _choice(values: tuple[Any, ...]) -> Form:
+    known = {_word(value): value for value in values}
+
+    def read(value: Any) -> Any:
+        # YAML reads `off` without quotes as False, so undo this.
+        word = "off" if value is False and "off" in known else _word(value)
+        if word in known:
+            return known[word]
+        raise ValueError(f"choose one of {', '.join(known)}")
+
+    every = "|".join(known)
+    return Form(read, metavar=every if len(every) <= METAVAR_MAX else "NAME", choices=values)
+
+
+def _shortest(number: float) -> int | float:
+    return int(number) if float(number).is_integer() else number
+
+
+DURATION = Form(duration_seconds, lambda seconds: f"{_shortest(seconds)}s", "DURATION")
+
+UNITS = {"seconds": DURATION, "mb": Form(_megabytes, lambda mb: f"{mb}MB", "SIZE")}
+"""How to read and write the values of fields whose names end with a unit."""
+
+
+def without_unit(field: str) -> str:
+    """
+    >>> without_unit("time_seconds"), without_unit("leave_running")
+    ('time', 'leave_running')
+    """
+    name, _, unit = field.rpartition("_")
+    return name if unit in UNITS else field
+
+
+FORMS: dict[Any, Form] = {
+    int: Form(_integer, metavar="COUNT"),
+    float: Form(_number, _shortest, "NUMBER"),
+    bool: Form(_switch),
+    str: Form(_text, metavar="NAME"),
+    tuple[str, ...]: Form(_names, lambda names: list(names) or "none", "NAMES"),
+    tuple[int, ...]: Form(_integers, list, "COUNTS"),
+    tuple[tuple[str, str | int | float | bool], ...]: Form(_pairs, dict),
+    tuple[tuple[float, int], ...]: Form(
+        _later_seeds, lambda seeds: ",".join(f"{time:.15g}s:{seed}" for time, seed in seeds)
+    ),
+}
+"""How values of each type are read and written."""

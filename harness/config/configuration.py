@@ -1,0 +1,438 @@
+"""Makes the settings of a run from flags, environment variables, files and combinations, and checks them.
+
+Each source becomes a dict with the key of each setting, such as `nemesis_interval`, and its value. `resolve` merges
+these dicts and makes `Settings` from them. `written` and `flags` convert `Settings` back.
+"""
+
+from collections import ChainMap
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from types import MappingProxyType
+from typing import Any, cast, get_args
+
+import msgspec
+
+from sunder.checkers.registry import CHECKERS
+from sunder.harness.common import options
+from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.settings import BUILT_IN, Settings, World
+from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.judging.verdicts import must_be_obligations
+from sunder.harness.planted_bugs.catalog import MUTANTS
+from sunder.harness.config import fault_schedule
+from sunder.harness.config.registry import SYSTEMS, fitting, options_of_system, usual_system
+from sunder.harness.systems.system import System
+from sunder.nemeses.fault import FAMILY
+from sunder.nemeses.membership import MEMBERS_MIN
+from sunder.nemeses.nemesis import NEMESES
+from sunder.workloads import WORKLOADS
+from sunder.workloads.pass_through import PassThrough
+from sunder.workloads.several import Several, overlap
+from sunder.workloads.workload import Options
+
+OPTIONS = options.options_of(Settings)
+"""Every setting that users can write. Don't change their order: the ids of campaign cells depend on it."""
+
+BY_KEY = {o.key: o for o in OPTIONS}
+
+ENVIRONMENT = "the environment"
+"""The name that error messages use for settings from environment variables."""
+
+OTHER_VARIABLES = ("VARIANT", "PARENT", "NO_DOCKER", "PLUGINS", "REQUIRE_DOCKER", "WEBHOOK")
+"""Environment variables that are not settings. Their names are listed without the prefix SUNDER_."""
+
+REGISTRIES: dict[str, Mapping[str, Any]] = {
+    "combination": COMBINATIONS,
+    "system": SYSTEMS,
+    "workload": WORKLOADS,
+    "nemesis": ChainMap(NEMESES, cast("dict[str, Any]", FAMILY)),
+    "checker": CHECKERS,
+    "mutant": MUTANTS,
+    "world": dict.fromkeys(get_args(World)),
+}
+"""Everything that a setting can refer to by name. The keys are kinds, such as `workload`. Each value maps names to objects."""
+
+
+def must_exist(kind: str, name: str) -> None:
+    """Raises UsageError if nothing of this kind has the name."""
+    if name not in REGISTRIES[kind]:
+        raise unknown(kind, name, REGISTRIES[kind])
+
+
+# Reading
+
+
+def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
+    """Reads settings as users write them. `source` is empty for options of the command line.
+
+    Raises UsageError if a setting is unknown or has an impossible value.
+    """
+    content = dict(written)
+    if (schedule := content.get("faults")) is not None:
+        if source not in ("", ENVIRONMENT) and (named := fault_schedule.file_of(schedule)) is not None:
+            raise must_repeat(source, {"faults": named})
+        content["faults"] = fault_schedule.text_of(schedule)
+    return options.read(
+        BY_KEY, content, f"key in {source}" if source else "key", f"{source}: " if source else ""
+    )
+
+
+def settings_of(values: Mapping[str, Any]) -> Settings:
+    """Makes settings from their values. Does not check whether a run with them is possible.
+
+    Raises UsageError if the settings contain an option that the system does not have.
+    """
+    settings = Settings(**{BY_KEY[key].field: value for key, value in values.items()})
+    own, known = dict(settings.options), options_of_system(settings.system)
+    if known is not None:
+        found = options.read(known, own, f"option of {settings.system}")
+        own = {name: value for name, value in found.items() if value != known[name].default}
+    return msgspec.structs.replace(settings, options=tuple(sorted(own.items())))
+
+
+def saved(written: Mapping[str, Any], *, source: str) -> Settings:
+    """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
+    with them is possible.
+    """
+    return screened(settings_of(read(written, source)))
+
+
+def variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
+    known = {o.variable: o.key for o in OPTIONS}
+    found: dict[str, str] = {}
+    for variable, value in environment.items():
+        if variable in known:
+            found[known[variable]] = value
+        elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
+            raise unknown("variable", variable, known)
+    return found
+
+
+def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
+    """Merges settings from two sources. `above` has priority.
+
+    The options of the system are merged one by one.
+    """
+    own = {**dict(below.get("options", ())), **dict(above.get("options", ()))}
+    return {**below, **above, "options": tuple(own.items())}
+
+
+def resolve(
+    flags: Mapping[str, Any] | None = None,
+    environment: Mapping[str, str] | None = None,
+    file: Mapping[str, Any] | None = None,
+    *,
+    file_name: str = "the file",
+) -> Settings:
+    """Makes settings from all sources and checks them. Raises UsageError if they cannot be used.
+
+    Flags have priority, followed by the environment, the file, the combination and the defaults. If a mutant is given
+    without a combination, workload or nemesis, uses the combination that exposes this mutant.
+    """
+    given = merged(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
+    rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in given}
+    chosen = merged(read(rest, file_name), given)
+    settings = settings_of(completed(chosen))
+    if held := only_by_user(settings, given):
+        raise must_repeat(file_name, {key: BY_KEY[key].text(value) for key, value in held.items()})
+    validate(settings)
+    return settings
+
+
+def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
+    """Adds the defaults, and settings that follow from the chosen ones. For example, a workload may need a certain
+    system.
+
+    Raises UsageError if a name is unknown.
+    """
+    chosen = dict(chosen)
+    if chosen.get("mutant") is not None and not {"combination", "workload", "nemesis"} & chosen.keys():
+        must_exist("mutant", chosen["mutant"])
+        chosen["combination"] = MUTANTS[chosen["mutant"]].combination
+    if chosen.get("faults") is not None and "nemesis" not in chosen:
+        chosen["nemesis"] = fault_schedule.families(fault_schedule.parse(chosen["faults"]))
+    if chosen.get("workload") is not None:
+        chosen.setdefault("system", usual_system(chosen["workload"]))
+    if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
+        chosen.setdefault("world", "kubernetes")
+    usual = defaults(*(chosen.get(key) for key in ("combination", "world", "system")))
+    return merged(usual, chosen)
+
+
+def defaults(combination: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
+    """Returns the default settings for a combination or system. Raises UsageError if a name is unknown.
+
+    Leaves out fault families that the system does not support.
+    """
+    values: dict[str, Any] = {}
+    excluded: Iterable[str] = ()
+    if system is not None and system != BUILT_IN:
+        must_exist("system", system)
+        found = SYSTEMS[system]
+        values["workload"] = next(iter(found.workloads), "register")
+        if found.simulated is System.simulated:  # the simulator cannot run this system
+            values["world"] = "docker"
+        values["nemesis_interval"] = found.nemesis_interval_seconds
+        excluded = found.excluded_faults
+    if combination is not None:
+        must_exist("combination", combination)
+        own = read(COMBINATIONS[combination].settings, f"the combination {combination}")
+        tested = own.get("system", BUILT_IN)
+        own["options"] = fitting(own.get("options", ()), tested, world) if system in (None, tested) else ()
+        values |= own
+    asked = values.get("nemesis", Settings().nemesis)
+    return {**values, "nemesis": tuple(f for f in asked if f not in excluded)}
+
+
+# Settings that a file may choose
+
+
+ABOUT_RESULTS = ("runs", "leave_running")
+"""Settings that do not change what is tested. A replay uses the user's current values instead of those of the original
+run.
+"""
+
+
+def only_by_user(s: Settings, given: Mapping[str, Any] = MappingProxyType({})) -> dict[str, Any]:
+    """Returns the settings that only the user may choose, because they name a path, a host or code.
+
+    Leaves out settings with default values, and those in `given`, which the user has chosen.
+    """
+    found = {o.key: v for o in OPTIONS if not o.by_file and (v := getattr(s, o.field)) != o.default}
+    known, chosen = options_of_system(s.system), dict(given.get("options", ()))
+    found["options"] = {
+        name: v for name, v in s.options if name not in chosen and (known is None or not known[name].by_file)
+    }
+    return {key: value for key, value in found.items() if value and (key == "options" or key not in given)}
+
+
+def screened(settings: Settings) -> Settings:
+    """Moves the settings that only the user may choose into `withheld`, because a stranger may have written the file.
+
+    Of these settings, drops those that do not change what is tested.
+    """
+    held = only_by_user(settings)
+    usual = {BY_KEY[key].field: BY_KEY[key].default for key in held}
+    own = held.get("options", {})
+    return msgspec.structs.replace(
+        settings,
+        **{**usual, "options": tuple(pair for pair in settings.options if pair[0] not in own)},
+        withheld=tuple((k, BY_KEY[k].text(v)) for k, v in held.items() if k not in ABOUT_RESULTS),
+    )
+
+
+def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
+    """Returns the error for a file with settings that only the user may choose. `missing` maps the key of each such
+    setting to its value as text.
+
+    The message contains no complete command to copy, because a stranger may have written the file.
+    """
+    named = ", ".join(text for key, text in missing.items() if BY_KEY[key].metavar)
+    return UsageError(
+        f"{source} cannot set {', '.join(BY_KEY[key].name for key in missing)}{f' (it names {named})' if named else ''}, because "
+        f"the file may come from somebody else: to use this setting, add {' '.join(placeholders(missing))}"
+    )
+
+
+def placeholders(keys: Iterable[str]) -> list[str]:
+    """Returns the flags for these settings without their values, such as `--hosts FILE`."""
+    return [f"--{BY_KEY[key].name} {BY_KEY[key].metavar}".strip() for key in keys]
+
+
+# Checking
+
+
+def check_names(s: Settings) -> None:
+    """Raises UsageError if the settings name something unknown, such as a plugin that is not loaded."""
+    # The combination may be unknown, because a saved run uses only its name, as the title of the run.
+    for kind in [kind for kind in REGISTRIES if kind != "combination"]:
+        names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
+        for name in (names,) if isinstance(names, str) else names:
+            must_exist(kind, name)
+    must_be_obligations([*(s.waive or ()), *SYSTEMS[s.system].waived])
+
+
+def validate(s: Settings, *, elsewhere: bool = False) -> None:
+    """Raises UsageError for the first problem with these settings.
+
+    If `elsewhere` is set, the settings come from another run, whose hosts, containers and faults are not checked.
+    """
+    check_names(s)
+    for problem in chain(_problems(s), () if elsewhere else problems_on_this_machine(s)):
+        raise UsageError(problem)
+    if s.faults is not None and not elsewhere:
+        from sunder.harness.core import plan as plans
+
+        plans.check_schedule(s)
+
+
+def not_simulated(s: Settings) -> str:
+    """Returns a message if the system cannot run in the simulator. Returns "" if it can."""
+    real_only = SYSTEMS[s.system](s).simulated(()) is None
+    return f"{s.system} runs on real nodes only: add --world docker" if real_only else ""
+
+
+def _problems(s: Settings) -> Iterator[str]:
+    """Yields the reasons why a run with these settings is impossible."""
+    system = SYSTEMS[s.system]
+    if s.world == "sim" and (problem := not_simulated(s)):
+        yield problem
+    if s.world == "vm" and system.simulated is not System.simulated:
+        yield f"{s.system} repeats exactly in the simulator, which is much faster: use --world sim"
+    # The built-in store can also run workloads that it does not list, such as those of plugins.
+    workload = WORKLOADS[s.workload]
+    if isinstance(workload, Several) and (both := overlap(workload, Options(keys=s.keys))):
+        yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
+    if not set(s.workload.split(",")) <= {*system.workloads} and (
+        s.system != BUILT_IN or isinstance(workload, PassThrough)
+    ):
+        yield f"{s.system} cannot run the workload {s.workload}: use --workload {' or '.join(system.workloads)}"
+    excluded = [f"{f} ({system.excluded_faults[f]})" for f in s.families if f in system.excluded_faults]
+    if excluded:
+        yield f"{s.system} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
+    if unfit := set(s.options) - set(fitting(s.options, s.system, s.world)):
+        names = ", ".join(sorted(name for name, _ in unfit))
+        other = "docker" if s.world == "sim" else "sim"
+        yield f"{names} has no effect in the world {s.world}: leave it out, or use --world {other}"
+    if s.mutant is not None and s.system != (planted_in := system_of(s.mutant)):
+        yield f"the planted bug {s.mutant} is in {planted_in}: leave out --system {s.system}"
+    yield from system(s).problems()
+    if s.reseed is not None and s.reseed[-1][0] >= s.time_seconds:
+        yield f"another seed has no effect from {s.time_seconds:g} s on, because clients stop then: choose an earlier time"
+    families = set(s.families)
+    if s.nodes == 1 and {"partition", "network"} & families:
+        yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
+    if "membership" in families and not (system.rejoins() or s.spares or s.nodes > MEMBERS_MIN):
+        yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
+    if s.faults is not None and (s.swarm or s.creeping_rot):
+        yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"
+    if s.creeping_rot and families != {"rot", "kill"}:
+        yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
+    held = isinstance(workload, PassThrough) and (s.system != "txdb" or "lock" in s.workload.split(","))
+    if s.hold_seconds and not held:
+        yield f"--hold has no effect in the workload {s.workload}: leave it out, or use --workload lock"
+    if s.preload_mb and s.world == "sim":
+        yield "preload needs real nodes: add --world docker"
+    if s.leave_running and s.world != "docker":
+        yield "leave-running needs containers, and this run has none: add --world docker"
+
+
+def system_of(mutant: str) -> str:
+    """Returns the name of the system in which the bug is planted."""
+    return COMBINATIONS[MUTANTS[mutant].combination].settings.get("system", BUILT_IN)
+
+
+def problems_on_this_machine(s: Settings) -> Iterator[str]:
+    """Yields what is wrong with the hosts and containers that the user named."""
+    if s.world == "ssh" and s.hosts is None:
+        yield "the ssh world needs hosts: list them in a file and add --hosts FILE (see `sunder docs ssh`)"
+    if s.hosts is not None and s.world != "ssh":
+        yield "--hosts needs the ssh world: add --world ssh, or leave --hosts out"
+    for name in ("compose", "containers"):
+        if getattr(s, name) and (s.system == BUILT_IN or s.world not in ("docker", "vm")):
+            yield f"--{name} needs a client for this database: add --client FILE (see `sunder docs your-database`)"
+    if (s.world == "kubernetes") != (s.kubernetes is not None):
+        yield (
+            "--world kubernetes needs the label of the pods: add --kubernetes app=NAME"
+            if s.kubernetes is None
+            else "--kubernetes needs --world kubernetes"
+        )
+    if s.kubernetes and s.system == BUILT_IN:
+        yield "--kubernetes needs a client for this database: add --client FILE (see `sunder docs your-database`)"
+    if s.kubernetes and not s.context:
+        yield (
+            "--kubernetes needs the name of the cluster, so that no fault hits another cluster by mistake: add --context NAME "
+            "(`kubectl config get-contexts` lists the names)"
+        )
+    if missing := SYSTEMS[s.system](s).missing_nodes():
+        yield missing
+    if s.compose and s.containers:
+        yield "--compose starts containers, but --containers names running containers: leave one of them out"
+
+
+# Writing
+
+
+def values(s: Settings) -> dict[str, Any]:
+    """Returns all settings by key."""
+    return {o.key: getattr(s, o.field) for o in OPTIONS}
+
+
+def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
+    """Returns the options of the system as users write them.
+
+    Leaves out options with default values, unless the combination changes them or `also` names them.
+    """
+    known = options_of_system(s.system) or {}
+    combined = (
+        COMBINATIONS[s.combination].settings.get("options", {}) if s.combination in COMBINATIONS else ()
+    )
+    values = {name: known[name].default for name in (*combined, *also) if name in known} | dict(s.options)
+    return {name: known[name].form.write(v) if name in known else v for name, v in sorted(values.items())}
+
+
+def written(s: Settings) -> dict[str, Any]:
+    """Returns the settings in the format of a settings file. `resolve(file=...)` and `saved` read this format."""
+    content = {o.key: o.form.write(v) for o in OPTIONS if (v := getattr(s, o.field)) is not None}
+    return {**content, "options": written_options(s)}
+
+
+def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
+    """Returns the command-line flags for these settings. Settings that equal the defaults get no flag.
+
+    Keys and options in `also` always get a flag, so that environment variables cannot change them.
+    """
+    always = set(also)
+    if s.mutant is not None and s.combination is None:
+        # Always include --workload. Without it, the option for the planted bug also sets the workload and other
+        # settings.
+        always.add("workload")
+    # The system is unknown if it comes from a plugin that is not loaded.
+    known = s.system in SYSTEMS
+    usual = settings_of(defaults(s.combination, s.world, s.system if known else None))
+    theirs = written_options(usual)
+    changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
+    words: list[str] = []
+    for o in OPTIONS:
+        value = getattr(s, o.field)
+        if o.key == "options":
+            words += _flag(o, changed)
+        elif o.key in always or value != getattr(usual, o.field):
+            words += _flag(o, value)
+    return words
+
+
+def own_settings(s: Settings) -> dict[str, str]:
+    """Returns the settings that users must repeat for a replay, with their values as text.
+
+    They name a path, a host or code, so sunder never takes them from a file.
+    """
+    return dict(screened(s).withheld)
+
+
+def own_flags(own: Mapping[str, str]) -> list[str]:
+    """Returns the result of `own_settings` as command-line flags."""
+    return [word for key, text in own.items() for word in (f"--{BY_KEY[key].name}", text)]
+
+
+def _flag(option: options.Option, value: Any) -> list[str]:
+    if isinstance(value, bool):
+        return [f"--{option.name}" if value else f"--no-{option.name}"]
+    text = option.text(value)
+    return [f"--{option.name}", text] if text else []
+
+
+UNRECORDED = {"checkers"} | {o.key for o in OPTIONS if not o.by_file}
+"""Settings that histories leave out, mostly because they depend on the machine."""
+
+
+def recorded(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the settings to record in the headers of histories and schedules, in the format of a settings file.
+
+    `drawn` has the options whose values the seed has chosen.
+    """
+    known = options_of_system(s.system) or {}
+    content = {key: value for key, value in written(s).items() if key not in UNRECORDED}
+    own = {name: v for name, v in content["options"].items() if name in known and known[name].by_file}
+    return {**content, "options": dict(sorted({**own, **drawn}.items()))}

@@ -1,0 +1,48 @@
+"""Makes a workload from a user's model. Clients call the methods of the user's `sunder.Client` at random."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import Client
+from sunder.harness.core.properties import MARK
+from sunder.history.generator import Ask, Context
+from sunder.workloads.pass_through import PassThrough, each
+from sunder.workloads.workload import Options
+
+
+def workload(name: str, client: type[Client]) -> PassThrough:
+    """Returns a workload that calls all operations of the client.
+
+    Each public method of the client is an operation. It must take a key, and may also take a value. Raises UsageError
+    for any other arguments.
+    """
+    values: dict[str, Any] = {}
+    for f, method in inspect.getmembers(client, inspect.isfunction):
+        if f.startswith("_") or f == "leader" or hasattr(Client, f) or hasattr(method, MARK):
+            continue
+        arguments = len(inspect.signature(method).parameters) - 1
+        if arguments not in (1, 2):
+            raise UsageError(
+                f"`{f}` takes {arguments} arguments: for the model {name}, it must take a key, and perhaps a value"
+            )
+        values[f] = Any if arguments == 2 else None
+    if None not in values.values():
+        raise UsageError(
+            f"{client.__name__} has no operation that reads: for the model {name}, add a method that takes only a key"
+        )
+
+    def ask(ctx: Context, i: int, options: Options) -> Ask:
+        f = list(values)[ctx.draw("f", i) % len(values)]
+        return Ask(f, f"k{ctx.draw('key', i) % options.keys}", None if values[f] is None else i + 1)
+
+    return PassThrough(
+        name=name,
+        description=f"The operations of {client.__name__} in random order. Finds results that the model {name} does not allow.",
+        checkers=("linearizability", "availability", "logs"),
+        values=values,
+        final_f=next(f for f, kind in values.items() if kind is None),
+        asks=each(ask),
+    )

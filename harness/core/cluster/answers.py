@@ -1,0 +1,163 @@
+"""Checks the values that methods of a `sunder.Client` return, before the history records them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+
+Value = int | str
+
+RETURNS: dict[str, tuple[Any, str]] = {
+    "read": (Value | None, "a whole number, text or None"),
+    "cas": (bool | None, "True, or False if the key had a different value"),
+    "txn": (list[tuple[str, str, Any]], "the same steps, with the values that were read"),
+    "balances": (dict[str, int | None], "a dict with the balance of each account"),
+    "dequeue": (Value | None, "a message, or None if the queue is empty"),
+    "generate": (Value, "the new id, a whole number or text"),
+    "acquire": (int | bool | None, "the fencing token, or False if another client has the lock"),
+    "send": (int, "the offset of the record, a whole number"),
+    "watch": (list[tuple[int, Value]], "a list of [position, value]"),
+    "leader": (bool | str | None, "True if this node leads, or the name or address of the leader"),
+    "poll": (list[tuple[str, int, Value]], "a list of [partition, offset, record]"),
+}
+"""The type that each method must return, and a description of the type for error messages."""
+
+USUAL = (Any, "numbers, text, lists or dicts")
+"""The type that methods must return if RETURNS does not list them, and a description of the type."""
+
+SUM = (int, "the sum of all additions, a whole number")
+"""What `read` must return for the workload `counter`."""
+
+READS = frozenset({"read", "balances", "poll", "watch"})
+"""Methods that only read. All other methods can return False to say that the database changed nothing."""
+
+CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release", "insert"})
+"""Methods whose return value does not matter, unless it is False."""
+
+
+class Siblings(NamedTuple):
+    """What `read` returns if the database keeps concurrent values of a key, as Dynamo and Riak do."""
+
+    values: Sequence[Any]
+    """The values, in any order. Leave out tombstones."""
+    context: Any = None
+    """Whatever the database needs to replace exactly these values, such as a vector clock. The client's next `write` or
+    `delete` of the key gets it."""
+
+
+class WrongAnswer(UsageError):
+    """A method returned something of the wrong type. `shown` is the answer as text."""
+
+    def __init__(self, message: str, shown: str) -> None:
+        super().__init__(message)
+        self.shown = shown
+
+
+def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = "") -> Any:
+    """Returns a method's answer as the history records it: plain data, or False if nothing was changed.
+
+    Raises WrongAnswer if the method returned something of another type.
+    """
+    if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
+        try:
+            return Siblings(msgspec.convert(plain(answer.values), list[Value]), answer.context)
+        except (msgspec.ValidationError, RecursionError):
+            raise _wrong_type(
+                method, arguments, answer, "siblings with a list of whole numbers or texts"
+            ) from None
+    if method in CHANGES:
+        return answer is not False
+    if answer is False and method not in READS:
+        return False
+    try:
+        answer = plain(answer)
+    except RecursionError:
+        answer = DEEP
+    if answer is None and (method, workload) == ("read", "counter"):
+        return 0  # a counter has no value before the first `add`
+    wanted, description = SUM if (method, workload) == ("read", "counter") else RETURNS.get(method, USUAL)
+    try:
+        msgspec.convert(answer, wanted)
+        msgspec.json.encode(answer)
+        if method == "txn":
+            _check_steps(arguments[0], answer, (list[Value] if workload == "append" else Value) | None)
+    except (msgspec.ValidationError, TypeError):
+        raise _wrong_type(method, arguments, answer, description) from None
+    return answer
+
+
+def has_text_for_number(method: str, answer: Any, workload: str) -> bool:
+    """Whether the value of a counter or a balance is text that is no number. Only the database can have made it up."""
+    found: Any = plain(answer) if isinstance(answer, str | bytes | dict) else None
+    if method == "balances" and isinstance(found, dict):
+        values = [*cast("dict[Any, Any]", found).values()]
+    else:
+        values = [found] if (method, workload) == ("read", "counter") else []
+    return any(isinstance(each, str) and not _NUMBER.fullmatch(each) for each in values)
+
+
+def modelled(method: str, arguments: Sequence[Any], answer: Any) -> Any:
+    """Checks the answer of a method that a user's model describes. Any plain data is allowed, and the history records it
+    unchanged.
+    """
+    answer = plain(answer)
+    try:
+        msgspec.json.encode(answer)
+    except TypeError:
+        raise _wrong_type(method, arguments, answer, USUAL[1]) from None
+    return answer
+
+
+def _wrong_type(method: str, arguments: Sequence[Any], answer: Any, description: str) -> WrongAnswer:
+    asked, shown = ", ".join(map(repr, arguments)), repr(answer)[:200]
+    return WrongAnswer(
+        f"{method}({asked}) returned {shown}, but should return {description}: change this method of the client",
+        shown,
+    )
+
+
+def _check_steps(asked: Sequence[Sequence[Any]], done: Any, read: Any) -> None:
+    """Checks a transaction's result.
+
+    Raises ValidationError if its steps differ from the request, or if a read value has the wrong type.
+    """
+    if [(f, key) for f, key, _ in done] != [(f, key) for f, key, _ in asked]:
+        raise msgspec.ValidationError
+    for f, _, value in done:
+        msgspec.convert(value, read if f == "r" else Any)
+
+
+DEEP = ["an answer that is nested too deeply"]
+
+_WRITTEN = re.compile(r"0|-?[1-9]\d{0,18}", re.ASCII)
+"""Matches the numbers that clients write. Other digits stay text, because `7` and `007` may be two different ids."""
+
+_NUMBER = re.compile(r"[\s\d.+-]*")
+"""Matches text that a client may only have forgotten to convert, such as `5.0`."""
+
+
+def plain(answer: Any) -> Any:
+    """Turns text from the database into the values that clients wrote, because many databases store numbers as text.
+
+    >>> plain([b"7", ("r", "k1", "-8"), None, "007"])
+    [7, ['r', 'k1', -8], None, '007']
+    """
+    match answer:
+        case bytes() | bytearray():
+            return plain(answer.decode("utf-8", "backslashreplace"))
+        case str():
+            return int(answer) if _WRITTEN.fullmatch(answer) else answer
+        case list() | tuple():
+            return [plain(each) for each in cast("list[Any]", answer)]
+        case dict():
+            return {
+                key.decode("utf-8", "replace") if isinstance(key, bytes) else key: plain(each)
+                for key, each in cast("dict[Any, Any]", answer).items()
+            }
+        case _:
+            return answer

@@ -1,0 +1,132 @@
+"""The fault `backup`: takes a backup of the database, and restores it later.
+
+Data that was acknowledged before the backup must survive this. A marker proves that the restore had an effect: it is
+written before the backup, changed after it, and must have its first value again at the end of the run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any
+
+from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.health.restore import Marked
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.client import Node
+from sunder.harness.core.fault import Fault
+from sunder.harness.core.cluster.markers import FAILURES, Marker, methods, writers
+from sunder.harness.common.tasks import concurrently
+from sunder.workloads.connection import Definite
+
+MARK_S = 4.0
+"""How long a backup or a restore waits for its marker. Another fault may keep all writes from succeeding."""
+
+POLL_S = 0.1
+
+
+@dataclass
+class Taken:
+    """A backup, and what is known about its marker."""
+
+    content: Any
+    marker: Marker | None
+    empty: Any
+    """What the marker's key returned before it was written."""
+    saved: Any
+    """What it returned before the backup."""
+    changed: Any = None
+    """What it returned between the backup and the restore. None if no such change was seen."""
+    changing: asyncio.Task[None] | None = None
+
+
+class Backup(Fault):
+    """Takes a backup of the database, and restores it later."""
+
+    name = BACKUP
+    call_seconds = 300.0
+    affects = "processes"
+
+    async def inject(self, cluster: Cluster, node: Node) -> str:
+        marker, empty, saved = await _marked(cluster)
+        content = await cluster.change(cluster.system.back_up)
+        if content is None:
+            raise ValueError("`back_up` returned nothing: return the backup, or the name of its file")
+        if cluster.backup is not None and cluster.backup.changing is not None:
+            cluster.backup.changing.cancel()
+        taken = cluster.backup = Taken(content, marker, empty, saved)
+        if marker is not None:
+            taken.changing = asyncio.create_task(_change(taken, marker))
+        size = f" of {len(content):,} bytes" if isinstance(content, bytes) else ""
+        return f"a backup{size}"
+
+    async def heal(self, cluster: Cluster, node: Node) -> None:
+        """Restores the latest backup. Does nothing if it has already been restored."""
+        taken: Taken | None = cluster.backup
+        if taken is None:
+            return
+        if taken.changing is not None:
+            await asyncio.wait([taken.changing], timeout=MARK_S)
+            taken.changing.cancel()
+        await cluster.change(cluster.system.restore, taken.content)
+        cluster.backup = None
+        cluster.restored.append(taken)
+
+
+async def _marked(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
+    """Writes a new marker. Returns it with its answers before and after this write, or None if no write succeeds."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(MARK_S):
+            for method in methods(cluster):
+                for node in writers(cluster):
+                    with suppress(*FAILURES), closing(Marker.new(cluster, method)) as marker:
+                        empty = await marker.read(node)
+                        await marker.write(node)
+                        for _ in range(5):  # reads may be stale
+                            # Read twice, because a read of a user's model may take the value away.
+                            if empty != (saved := await marker.read(node)) == await marker.read(node):
+                                return marker, empty, saved
+                            await asyncio.sleep(POLL_S)
+    return None, None, None
+
+
+async def _change(taken: Taken, marker: Marker) -> None:
+    """Writes the marker again, until a node shows the change."""
+    while True:
+        for node in writers(marker.cluster):
+            with suppress(*FAILURES), closing(marker):
+                with suppress(Definite):  # an earlier attempt may have made the same change
+                    await marker.write(node, 2)
+                await asyncio.sleep(POLL_S)
+                if (found := await marker.read(node)) not in (taken.saved, taken.empty):
+                    taken.changed = found
+                    return
+        await asyncio.sleep(POLL_S)
+
+
+async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
+    """Reads the marker of each restored backup through these nodes. Waits a while for nodes that lag behind."""
+    clock = asyncio.get_running_loop()
+    end = clock.time() + cluster.system.formation_seconds
+
+    async def state(taken: Taken, node: str) -> str:
+        if taken.marker is None:
+            return ""
+        try:
+            found = await taken.marker.read(node)
+        except FAILURES:
+            return ""
+        return "saved" if found == taken.saved else "empty" if found == taken.empty else "changed"
+
+    async def marked(taken: Taken) -> Marked:
+        while True:
+            states = await concurrently(state(taken, node) for node in nodes)
+            if taken.marker is not None:
+                taken.marker.close()
+            if taken.marker is None or {*states} - {""} == {"saved"} or clock.time() > end:
+                shown = {node: each for node, each in zip(nodes, states, strict=True) if each}
+                return Marked(taken.marker.key if taken.marker else "", taken.changed is not None, shown)
+            await asyncio.sleep(5 * POLL_S)
+
+    return [await marked(taken) for taken in cluster.restored]

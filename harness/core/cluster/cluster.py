@@ -1,0 +1,276 @@
+"""Tracks the running nodes of a user's database, and which of them is the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import aclosing, suppress
+from contextvars import ContextVar
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import limits
+from sunder.harness.core.client import Client, Node, has_leader
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.worlds import processes
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.nodes.remote import write_file
+from sunder.workloads.connection import Definite, Indefinite
+
+if TYPE_CHECKING:
+    from sunder.harness.core.database import System
+
+CLOSE_S = 1.0
+LOOK_S = 0.25
+"""The time between two requests that ask a node for the current leader."""
+REST_S = 1.0
+"""Replaces `LOOK_S` if a leader is known and the clients do not follow it."""
+CALM_S = 30.0
+"""Replaces `REST_S` in runs without faults, because the leader rarely changes there."""
+LATE_S = 1.0
+"""The time after which administrative requests go to other nodes, if a node does not answer. Clients may wait longer."""
+
+
+_open = ContextVar[list[Client]]("open", default=[])  # noqa: B039  only functions outside of `call` share the default
+"""The clients that the current call of a user's function has opened. Several functions may run at the same time."""
+
+
+class Cluster:
+    """The running nodes of a database. The methods `set_up` and `formed` of a `System` get this object.
+
+    If the client has a method `leader`, sunder regularly asks every node which node leads. Nodes that do not answer are
+    ignored. If the nodes name several leaders, the one that was named last counts, because a paused or isolated leader
+    may not know that it was replaced.
+    """
+
+    def __init__(
+        self,
+        running: Mapping[str, RunningNode],
+        client: type[Client],
+        *,
+        system: Any = None,
+        has_faults: bool = True,
+    ) -> None:
+        self.system: System = system
+        """The user's `sunder.System`."""
+        self.client = client
+        self._running = running
+        self._loop = asyncio.get_running_loop()
+        self._rest_s = REST_S if has_faults else CALM_S
+        self.backup: Any = None
+        """The latest backup, until it is restored."""
+        self.restored: list[Any] = []
+        """The backups that have been restored."""
+        self.marker_numbers = count()
+        self.observed: dict[tuple[str, str], tuple[object, object]] = {}
+        """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""
+        self.unusable = set[str]()
+        """The nodes that have left the cluster, or that are leaving or joining it."""
+        self._changing = asyncio.Lock()
+        self._named: dict[str, str] = {}
+        """Maps each node to the leader that it names. The nodes whose answers changed most recently come last."""
+        self._silent: set[str] = set()
+        """The nodes that did not answer the last request."""
+        self._late: set[str] = set()
+        """The nodes that have not answered the current request within LATE_S, and those in `_silent`."""
+        self._problems: dict[str, str] = {}
+        """Maps nodes to the reason why their latest answer names no leader."""
+        self._mistake: UsageError | None = None
+        watched = running if has_leader(client) else ()
+        self._watching = [self._loop.create_task(self._watch(name)) for name in watched]
+
+    @property
+    def nodes(self) -> tuple[Node, ...]:
+        """All nodes, with their current addresses."""
+        return tuple(map(self.node, self._running))
+
+    def node(self, name: str) -> Node:
+        """Returns the node with its current address."""
+        return Node(name, *self._running[name].endpoint)
+
+    def service(self, name: str) -> Node:
+        """Returns the address at which clients on this node's machine reach the database's service.
+
+        Returns the address of the node if there is no service.
+        """
+        port = self._running[name].service_port
+        return Node(name, "127.0.0.1", port) if port else self.node(name)
+
+    @property
+    def members(self) -> tuple[Node, ...]:
+        """The members of the cluster, except nodes that are leaving or joining. Nodes that do not answer come last."""
+        members = (each for each in self.nodes if each.name not in self.unusable)
+        return tuple(sorted(members, key=lambda each: each.name in self._late))
+
+    def running(self, name: str) -> RunningNode:
+        """Returns the object that controls the process and the machine of this node."""
+        return self._running[name]
+
+    @property
+    def leader(self) -> Node | None:
+        """The node that leads. None if no node leads, if the leader is unknown, or if the client has no method `leader`."""
+        if self._mistake:
+            raise self._mistake
+        named = (leader for node, leader in reversed(self._named.items()) if node not in self._silent)
+        return next(map(self.node, named), None)
+
+    @property
+    def missing_leader(self) -> str:
+        """The reason why no leader is known."""
+        problems = "; ".join(f"{node}: {problem}" for node, problem in sorted(self._problems.items()))
+        return f"no node says that it leads{f' ({problems})' if problems else ''}"
+
+    @property
+    def following(self) -> tuple[str, ...]:
+        """The nodes that name another node as their leader, so they have heard of it."""
+        return tuple(sorted(node for node, leader in self._named.items() if leader != node))
+
+    def follows(self, name: str) -> bool:
+        """Whether a node answers the question for the leader, and another node leads."""
+        leader = self.leader
+        return leader is not None and leader.name != name and name not in self._late
+
+    def followed(self, current: Node | None) -> Node | None:
+        """Returns the node that a client should use if it follows the leader. `current` is the node that the client uses now.
+
+        Like the drivers of most databases, the client stays on its node as long as this node says that it is the
+        leader.
+        """
+        if current is not None and self._named.get(current.name) == current.name:
+            return current
+        return self.leader
+
+    async def _watch(self, name: str) -> None:
+        """Repeatedly asks a node which node leads."""
+        try:
+            async with aclosing(DriverConnection(self.client, lambda _: self.node(name))) as connection:
+                while True:
+                    waiting = self._loop.call_later(LATE_S, self._late.add, name)
+                    try:
+                        self._note(name, await connection.leader())
+                    except (Definite, Indefinite) as problem:
+                        self._problems[name] = str(problem)
+                        self._silent.add(name)
+                        self._late.add(name)
+                    finally:
+                        waiting.cancel()
+                    rests = self.client.follow_leader == "none" and self.leader is not None
+                    await asyncio.sleep(self._rest_s if rests else LOOK_S)
+        except UsageError as mistake:
+            self._mistake = mistake
+
+    def _note(self, name: str, answer: bool | str | None) -> None:
+        """Records which node is the leader according to the node `name`."""
+        self._silent.discard(name)
+        self._late.discard(name)
+        host = str(answer).rpartition(":")[0]  # many databases also name a port
+        known = (each for each, node in self._running.items() if {answer, host} & {each, node.address})
+        leader = name if answer is True else next(known, "")
+        self._problems.pop(name, None)
+        if answer and not leader:
+            self._problems[name] = f"`leader` returned {answer!r}, but no node has this name or address"
+        if leader != self._named.get(name, ""):
+            # Other threads may read the dict, so replace it instead of changing it.
+            others = {node: named for node, named in self._named.items() if node != name}
+            self._named = {**others, name: leader} if leader else others
+
+    def connect(self, node: Node | None = None) -> Any:
+        """Returns an open client of this node. By default, the node is the leader, or another member if the leader is
+        unknown or has not answered for a second.
+
+        If `open` is an `async` method, await the result. sunder closes the client afterwards.
+        """
+        client = self.client()
+        _open.get().append(client)
+        leader = self.leader
+        if leader and (leader.name in self._late or leader not in self.members):
+            leader = None  # the other nodes may not know yet that it is dead
+        opened = client.open(node or leader or [*self.members, *self.nodes][0])
+        return _after(opened, client) if inspect.isawaitable(opened) else client
+
+    def run(self, node: Node, *command: str) -> Any:
+        """Runs a command in the node's container or on its host, and returns the output. Raises RuntimeError if it fails.
+
+        In an `async` method, await the result.
+        """
+        return self._result(self._output(node, command))
+
+    def write(self, node: Node, path: str, content: bytes) -> Any:
+        """Writes a file on the node. In an `async` method, await the result."""
+        return self._result(write_file(self._running[node.name].remote, path, content))
+
+    def stop(self, node: Node) -> Any:
+        """Kills the node's processes. Its files stay. In an `async` method, await the result."""
+        return self._result(processes.kill([self._running[node.name]], time.monotonic_ns))
+
+    def start(self, node: Node) -> Any:
+        """Starts the node again after `stop`, but does not wait until it serves clients. In an `async` method, await the
+        result.
+        """
+        return self._result(self._running[node.name].launch())
+
+    def _result(self, running: Coroutine[Any, Any, Any]) -> Any:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:  # a plain method runs in a thread without an event loop
+            return asyncio.run_coroutine_threadsafe(running, self._loop).result()
+        return running
+
+    async def _output(self, node: Node, command: Sequence[str]) -> str:
+        reply = await self._running[node.name].execute(command)
+        if reply.status:
+            raise RuntimeError(f"`{' '.join(command)}` failed on {node.name}: {reply.output.strip()[-500:]}")
+        return reply.output
+
+    async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Calls a user's function with this cluster and the arguments. Closes the clients that the function opened."""
+        opened: list[Client] = []
+        before = _open.set(opened)
+        try:
+            return await _called(function, self, *arguments)
+        finally:
+            _open.reset(before)
+            while opened:
+                with suppress(Exception):
+                    async with asyncio.timeout(CLOSE_S):
+                        await _called(opened.pop().close)
+
+    async def change(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Like `call`, but runs only one function at a time.
+
+        A function may still change the database after its time limit, because its thread cannot be stopped. So the next
+        function waits until this one has returned.
+        """
+        await self._changing.acquire()
+        changed = self._loop.create_task(self._change(function, *arguments))
+        changed.add_done_callback(lambda _: self._changing.release())
+        return await asyncio.shield(changed)
+
+    async def _change(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        if not self._watching:
+            late = await processes.from_each(self._running.values(), _is_late)
+            self._late = {name for name, is_late in late.items() if is_late}
+        return await self.call(function, *arguments)
+
+
+async def _is_late(node: RunningNode) -> bool:
+    """Whether a node does not serve clients within LATE_S."""
+    with suppress(TimeoutError, NodeProblem):
+        async with asyncio.timeout(LATE_S):
+            return bool(await node.unready())
+    return True
+
+
+async def _after(opened: Awaitable[Any], client: Client) -> Client:
+    await opened
+    return client
+
+
+async def _called(function: Callable[..., Any], *arguments: Any) -> Any:
+    if inspect.iscoroutinefunction(function):
+        return await function(*arguments)
+    return await limits.in_thread(None, function, *arguments)

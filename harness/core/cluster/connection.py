@@ -1,0 +1,597 @@
+"""`sunder.Client`: how clients talk to a database, written with the database's ordinary Python driver."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import CancelledError, Future
+from functools import partial
+from itertools import count
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, ClassVar, NamedTuple, Self, cast
+
+from msgspec.structs import replace
+
+from sunder.checkers.models import MODELS
+from sunder.harness.common.options import Option, declared, option
+from sunder.harness.common.errors import UsageError
+from sunder.workloads.connection import Siblings as Returned
+from sunder.harness.core.cluster.answers import WrongAnswer, checked, has_text_for_number, modelled
+from sunder.harness.core.properties import Property, Violated
+from sunder.history.op import GARBLED, NO_CONNECTION
+from sunder.workloads.body import Body, encode, id_of
+from sunder.workloads.connection import Definite, Indefinite, Siblings
+
+METHODS = {"get": "read", "put": "write"}
+"""Maps operations of the workloads to methods of the client, if the names differ."""
+
+
+EMPTY_AT_FIRST = frozenset(
+    {"register", "set", "cas-register", "counter", "append", "wr", "long-fork", "watch"}
+)
+"""Workloads that need new keys in each run. With the old keys, their checkers would report values from earlier runs as
+errors."""
+
+
+SHARES = ("none", "half", "all")
+"""The possible values of `Client.follow_leader`."""
+
+
+UNCHANGED = "changed nothing"
+"""If a client's method returns False, the error of the operation ends with these words."""
+
+_NUMBERS = count(10_000)
+"""The numbers of clients that do not belong to a worker, such as those that look for the leader."""
+
+POLL_S = 0.05
+CLOSE_S = 1.0
+
+
+SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
+"""What Python raises if code gets data that it does not expect."""
+
+
+class Unreadable(Indefinite):
+    """The method of a property stumbled over what a node had answered."""
+
+
+class Node(NamedTuple):
+    """One node of the database, as clients see it."""
+
+    name: str
+    """The name of the node, such as `n1`."""
+    address: str
+    """The host name or IP address at which clients reach the node."""
+    port: int
+    """The port for clients."""
+
+
+class Client:
+    """A client of the database. Each worker has its own client, connected to one node.
+
+    Write `open`, and a method for each operation that the database has. These methods decide which workloads can
+    run (`sunder docs your-database`):
+
+        read(key)                  returns the value, or None
+        write(key, value)
+        delete(key)
+        cas(key, old, new)         returns False if the value was not `old`
+        add(key, amount)           `read` then returns the sum
+        txn(operations)            returns the operations with the values that were read
+        enqueue(key, message)
+        dequeue(key)               returns a message, or None
+        send(partition, record)    returns the offset of the record
+        poll(offsets)              returns [partition, offset, record] for all records from these offsets on
+        acquire(key)               returns the fencing token if there is one, or False
+        release(key, token)        or without the token
+        watch(key, position)       returns [position, value] for all changes of the key after this position
+        generate()                 returns a new id
+        leader()                   returns whether this node leads, or the name or address of the leader
+
+    If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
+    argument with the name `context`.
+
+    Plain methods run in a separate thread, `async` methods on the event loop. If a method raises an exception that
+    `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,
+    and the client connects again.
+    """
+
+    definite: ClassVar[type[Exception] | tuple[type[Exception], ...]] = ()
+    """The exceptions after which an operation certainly had no effect. After a ConnectionError, the client
+    reconnects."""
+    port: ClassVar[int] = 0
+    """The port of the database, if its `System` does not set one."""
+    timeout_seconds: ClassVar[float] = 5.0
+    """The time limit for an operation. If there is no answer by then, the outcome of the operation is unknown."""
+    promises: ClassVar[Mapping[str, Any]] = {}
+    """What the database promises to this client, as in `System.promises`."""
+    system: ClassVar[str] = ""
+    """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The attributes that are declared with `sunder.option`. Users can change them with `--option NAME=VALUE`.
+
+    A class can also list options here, such as `options = {"reads": ("quorum", "one")}`. The first value is the default."""
+
+    follow_leader: ClassVar[str] = "none"
+    """How many clients connect to the leader, as some drivers do: `none`, `half` or `all`.
+
+    Each of the other clients stays connected to one node, to test the answers of replicas and of replaced leaders.
+    """
+
+    number: int = 0
+    """The number of this client, which no other client has. It stays the same when the client connects again, so you can
+    build names from it, such as a client id for MQTT. After a timeout, the old connection may stay open for a while."""
+    hold_seconds: float = 0
+    """How long the current operation should keep its transaction open. If a run has `--hold`, sunder chooses this time
+    at random."""
+    load: Any = None
+    """The order and the shares of the operations. By default, the workload chooses them.
+
+    Either a dict with the share of each operation, such as `{"enqueue": 3, "dequeue": 1}`, or a method that sunder
+    calls before each operation. The method gets a `sunder.Now`. It returns a dict with shares, the name of one
+    operation, an operation with its key and value, or None to wait. sunder calls the method on a separate client
+    without a connection.
+    """
+
+    def __init_subclass__(cls) -> None:
+        if isinstance(listed := vars(cls).get("options"), dict):
+            del cls.options
+            for name, given in cast("dict[str, Any]", listed).items():
+                values = (
+                    cast("Sequence[Any]", given) if given and isinstance(given, tuple | list) else (given,)
+                )
+                setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
+        options = declared(cls)
+        if inspect.isclass(cls.definite):
+            cls.definite = (cls.definite,)
+        check_attributes(cls, Client)
+        if not all(map(inspect.isclass, cls.definite)):
+            raise UsageError(
+                f"{cls.__name__} has definite = {cls.definite!r}, but it must list exception classes"
+            )
+        if cls.follow_leader not in SHARES or (cls.follow_leader != "none" and not has_leader(cls)):
+            raise UsageError(
+                f"{cls.__name__} has follow_leader = {cls.follow_leader!r}: use {', '.join(SHARES)}, and write a method `leader`"
+            )
+        if has_leader(cls):
+            shares = dict.fromkeys((cls.follow_leader, *SHARES))
+            each = option("clients that connect to the leader", *shares)
+            options["follow_leader"] = replace(each, name="follow_leader", field="follow_leader")
+        cls.options = {**cls.options, **options}
+
+    def __new__(cls, *_: Any, **__: Any) -> Self:
+        client = super().__new__(cls)
+        client.number = next(_NUMBERS)
+        return client
+
+    def open(self, node: Node) -> Any:
+        """Connects to the node. If this raises an exception, the operation counts as failed."""
+
+    def close(self) -> Any:
+        """Closes the connection. By default, closes everything that `open` has stored in this object."""
+        for each in vars(self).values():
+            if callable(getattr(each, "close", None)):
+                with contextlib.suppress(Exception):
+                    each.close()
+
+
+KINDS: dict[type, tuple[Any, str]] = {
+    int: (int, "a whole number"),
+    float: ((int, float), "a number"),
+    str: (str, "text"),
+    tuple: (tuple, "a tuple, such as ('a',)"),
+    dict: (dict, "a dict"),
+}
+"""The types of values that users may set for an attribute, and a text that describes them. The key is the type of the
+attribute's default."""
+
+
+def check_attributes(cls: type, base: type) -> None:
+    """Raises UsageError if a user's class sets an attribute of `base` to a value of the wrong type."""
+    for name in vars(cls).keys() - {"__doc__"}:
+        usual: object = inspect.getattr_static(base, name, None)
+        accepted, wanted = KINDS.get(type(usual), (object, ""))
+        if not isinstance(vars(cls)[name], (accepted, property)):
+            raise UsageError(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
+
+
+class DriverConnection:
+    """Implements the protocols Operations and Connection of sunder.workloads.connection with a user's `Client`."""
+
+    def __init__(
+        self,
+        kind: type[Client],
+        choose: Callable[[Node | None], Node | None],
+        *,
+        workload: str = "",
+        drained: dict[Any, list[Any]] | None = None,
+        understood: set[str] | None = None,
+        suffix: str = "",
+        number: int | None = None,
+    ) -> None:
+        """`choose` decides which node gets the next request. It receives the node that the client is connected to, and
+        returns None if no node can be used.
+
+        All connections of a run share the objects `drained` and `understood`. `drained` keeps the messages that an
+        interrupted `drain` has already taken, so that the next `drain` can return them. `understood` contains the
+        methods that have already returned a correct answer. If the workload needs new keys in each run, `suffix` is
+        added to all keys. `number` becomes the number of the client. By default, each connection gets a new one.
+        """
+        self.hold_ns = 0
+        self._workload = workload
+        self._compares = workload == "set"
+        self._contexts = takes_context(kind, "write")
+        self._drained = {} if drained is None else drained
+        self._understood = set[str]() if understood is None else understood
+        self._suffix = suffix if workload in EMPTY_AT_FIRST or workload in MODELS else ""
+        self._number = next(_NUMBERS) if number is None else number
+        self._kind = kind
+        self._choose = choose
+        self._client: Client | None = None
+        self._connected: Node | None = None
+        self._closing: asyncio.Task[Any] | None = None
+        self._thread = _Thread()
+        hide_messages()
+
+    @property
+    def node(self) -> str:
+        """The node that gets the next request. Empty if there is none."""
+        chosen = self._choose(self._connected)
+        return chosen.name if chosen else ""
+
+    async def leader(self) -> bool | str | None:
+        """Returns the answer of the client's method `leader`. Raises UsageError if its code is wrong."""
+        try:
+            return checked("leader", (), await self._ask("leader"))
+        except Indefinite as problem:
+            self._check_code("leader", problem)
+            raise
+
+    async def hold(self, name: str, about: Property) -> Any:
+        """Returns what the client's method says about a property.
+
+        Raises Violated if the property does not hold, and UsageError if the method's code is wrong. Raises Unreadable
+        if the method could not handle the node's answer.
+        """
+        try:
+            answer = await self._ask(name)
+        except Indefinite as problem:
+            cause = problem.__cause__
+            if isinstance(cause, AssertionError) and _is_own_line(cause, self._kind):
+                raise Violated(str(cause)) from None
+            self._check_code(name, problem)
+            if isinstance(cause, SLIPS) and _is_own_line(cause, self._kind):
+                raise Unreadable(str(problem)) from cause
+            raise
+        return about.read(name, answer)
+
+    async def perform(self, f: str, key: Any, value: Any) -> Any:
+        arguments = [key, *(each for each in (value,) if each is not None)]
+        if self._workload in MODELS:  # the user's model defines these operations and their results
+            sent = with_suffix("", arguments, self._suffix)
+            return modelled(f, sent, await self._ask(f, *sent))
+        match f:
+            case "get":
+                return [*(await self._read(key)).values]
+            case "put" if self._contexts:
+                await self._call("write", key, value, None)
+                answer = None
+            case "cas":
+                answer = await self._call(f, key, *value)
+            case "transfer":
+                answer = await self._call(f, value["from"], value["to"], value["amount"])
+            case "txn" | "balances" | "poll" | "assign":
+                answer = await self._call(f, value)
+            case "generate":
+                answer = await self._call(f)
+            case "drain":
+                answer = await self._drain(key)
+            case "release":
+                method: Any = getattr(self._kind, f)
+                takes = len(inspect.signature(method).parameters) - 1  # some clients need no token
+                answer = await self._call(f, *(key, value)[:takes])
+            case _:
+                answer = await self._call(METHODS.get(f, f), *arguments)
+        return value if answer is None else answer
+
+    async def _drain(self, key: Any) -> list[Any]:
+        """Takes all messages from the queue. If this is interrupted, the next call returns the messages that were
+        already taken.
+        """
+        kept = self._drained.setdefault(key, [])
+        while (message := await self._call("dequeue", key)) is not None:
+            kept.append(message)
+        taken = [*kept]
+        kept.clear()
+        return taken
+
+    async def _call(self, method: str, *arguments: Any) -> Any:
+        sent = with_suffix(method, arguments, self._suffix)
+        answer = self._read_answer(method, sent, await self._ask(method, *sent))
+        if answer is False:
+            raise Definite(f"`{method}` {UNCHANGED}")
+        if method == "txn":
+            keys = [key for _, key, _ in arguments[0]]
+            answer = [[f, key, value] for key, (f, _, value) in zip(keys, answer, strict=True)]
+        return None if answer is True else answer
+
+    def _read_answer(self, method: str, sent: Sequence[Any], returned: Any) -> Any:
+        """Returns an answer as the history records it. Raises UsageError if the client's code is wrong."""
+        try:
+            answer = checked(method, sent, returned, self._workload)
+        except WrongAnswer as problem:
+            # If the method has worked before, the database caused this answer, not a mistake in the client's code.
+            if method not in self._understood:
+                raise
+            if has_text_for_number(method, returned, self._workload):
+                raise Indefinite(f"{GARBLED}{problem.shown}") from None
+            if method != "read" or self._workload == "counter":
+                raise Indefinite(str(problem).partition(": change")[0]) from None
+            return problem.shown  # no client has written this text, so the checkers will report it
+        if isinstance(answer, Returned) and not self._contexts:
+            raise UsageError(
+                f"`{method}` returned siblings, but no write could replace them: write `def write(self, key, value, context)`"
+            )
+        if answer and answer is not True:  # empty answers and True do not prove that the method is correct
+            self._understood.add(method)
+        return answer
+
+    async def _ask(self, method: str, *arguments: Any) -> Any:
+        """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
+        client = await self._opened()
+        client.hold_seconds = self.hold_ns / 1e9
+        try:
+            return await self._run(getattr(client, method), *arguments)
+        except client.definite as problem:
+            if isinstance(problem, ConnectionError):
+                self.close()
+                raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from None
+            raise Definite(describe(problem)) from None
+        except Exception as problem:
+            self.close()
+            raise Indefinite(describe(problem)) from problem
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def deletes(self) -> bool:
+        # Without a context, a delete would also remove siblings that its client has not read.
+        return hasattr(self._kind, "delete") and takes_context(self._kind, "delete") == self._contexts
+
+    async def ready(self) -> str:
+        """Tries to connect. Returns "" if this succeeds, otherwise the reason why it failed.
+
+        Raises UsageError if the client's own code is wrong, since waiting would not help.
+        """
+        try:
+            await self._opened()
+        except Definite as problem:
+            self._check_code("open", problem)
+            return str(problem)
+        return ""
+
+    async def answers(self) -> bool:
+        """Returns whether the node answers a read. Raises UsageError if the client's own code is wrong."""
+        try:
+            await self.get("ready")
+        except (Definite, Indefinite) as problem:
+            self._check_code("read", problem)
+            return False
+        return True
+
+    def _check_code(self, method: str, problem: Exception) -> None:
+        """Raises UsageError if an exception shows a mistake in the client's own code."""
+        cause = problem.__cause__ or problem
+        if line := _wrong_line(cause, self._kind):
+            raise UsageError(f"`{method}` cannot work: {describe(cause)} ({line})") from None
+
+    async def _read(self, key: str) -> Returned:
+        found = await self._call("read", key)
+        return found if isinstance(found, Returned) else Returned([] if found is None else [found])
+
+    async def get(self, key: str, **_quorum: int | None) -> Siblings:
+        found = await self._read(key)
+        if self._compares:  # the context is the value that a compare-and-set expects
+            found = Returned(found.values, "".join(map(str, found.values)))
+        return _siblings(found)
+
+    async def put(self, key: str, body: bytes, *, context: Any = None, **_quorum: int | None) -> Siblings:
+        id = id_of(body)
+        value = id if isinstance(id, int) and body == encode(Body(id)) else body.decode()
+        if self._compares and context is not None:
+            await self._call("cas", key, context or None, value)
+        elif self._contexts:
+            return await self._replace("write", key, value, context)
+        else:
+            await self._call("write", key, value)
+        return Siblings((body,))
+
+    async def delete(self, key: str, *, context: Any, **_quorum: int | None) -> Siblings:
+        if self._contexts:
+            return await self._replace("delete", key, context)
+        await self._call("delete", key)
+        return Siblings()
+
+    async def _replace(self, method: str, *arguments: Any) -> Siblings:
+        """Writes or deletes with a context. The client may return the values that the key has afterwards."""
+        answer = await self._call(method, *arguments)
+        return _siblings(answer) if isinstance(answer, Returned) else Siblings(shown=False)
+
+    def close(self) -> None:
+        """Closes the connection, but does not wait until it is closed. The next operation opens a new one."""
+        client, self._client, self._connected = self._client, None, None
+        if client is None:
+            return
+        if inspect.iscoroutinefunction(client.close):
+            self._closing = asyncio.get_running_loop().create_task(client.close())
+            self._closing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+            self._thread.end(lambda: None)
+        else:
+            self._thread.end(client.close)
+        self._thread = _Thread()
+
+    async def aclose(self) -> None:
+        """Closes the connection. If the client's `close` is an `async` method, waits up to CLOSE_S until it has
+        finished.
+        """
+        self.close()
+        if self._closing is not None:
+            await asyncio.wait([self._closing], timeout=CLOSE_S)
+
+    async def _opened(self) -> Client:
+        node = await self._next_node()
+        if self._client is None or node != self._connected:
+            self.close()
+            self._client, self._connected = self._kind(), node
+            self._client.number = self._number
+            try:
+                await self._run(self._client.open, node)
+            except BaseException as problem:
+                self.close()
+                if isinstance(problem, Exception):
+                    raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from problem
+                raise
+        return self._client
+
+    async def _next_node(self) -> Node:
+        """Waits until there is a node to connect to. Most database drivers do the same while there is no leader."""
+        try:
+            async with asyncio.timeout(self._kind.timeout_seconds):
+                while (node := self._choose(self._connected)) is None:
+                    await asyncio.sleep(POLL_S)
+                return node
+        except TimeoutError:
+            raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
+
+    async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        called = function(*arguments) if inspect.iscoroutinefunction(function) else None
+        limit = asyncio.timeout(self._kind.timeout_seconds + self.hold_ns / 1e9)
+        try:
+            async with limit:
+                return await (called or self._thread.run(function, *arguments))
+        except TimeoutError:
+            if limit.expired():
+                raise TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s") from None
+            raise
+
+
+def takes_context(kind: type[Client], method: str) -> bool:
+    """Whether a method of the client takes the context of a read, as in stores that keep siblings."""
+    found = getattr(kind, method, None)
+    return callable(found) and "context" in inspect.signature(found).parameters
+
+
+def _siblings(answer: Returned) -> Siblings:
+    """Returns the siblings as workloads expect them. They are sorted, so that the answers of nodes can be compared."""
+    values = sorted(answer.values, key=str)
+    bodies = (encode(Body(value)) if isinstance(value, int) else value.encode() for value in values)
+    return Siblings(tuple(bodies), answer.context)
+
+
+def has_leader(kind: type[Client]) -> bool:
+    """Whether clients can say which node leads."""
+    return callable(getattr(kind, "leader", None))
+
+
+def hide_messages() -> None:
+    """Hides the log messages of drivers. If the program does not configure logging, Python prints them with `lastResort`."""
+    if logging.lastResort is not None:
+        logging.lastResort.addFilter(_is_worth_printing)
+
+
+def _is_own_line(problem: BaseException, client: type[Client]) -> bool:
+    """Whether the user's own file raised this exception, rather than a driver."""
+    last = traceback.extract_tb(problem.__traceback__)[-1]
+    return last.filename == getattr(sys.modules.get(client.__module__), "__file__", None)
+
+
+def _is_worth_printing(record: logging.LogRecord) -> bool:
+    """Returns False for log messages of database drivers. They are not needed, because the history records all lost
+    connections.
+    """
+    return record.name.startswith("sunder.") or "-packages" not in record.pathname
+
+
+class _Thread:
+    """Runs blocking calls in a separate thread, one at a time.
+
+    If a call hangs, other clients continue, and the process can still exit. A ThreadPoolExecutor would keep the process
+    alive.
+    """
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        self._started = False
+
+    async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        if not self._started:
+            self._started = True
+            threading.Thread(target=self._work, name="client", daemon=True).start()
+        done = Future[Any]()
+        self._calls.put((done, partial(function, *arguments)))
+        return await asyncio.wrap_future(done)
+
+    def end(self, close: Callable[[], Any]) -> None:
+        """Calls `close` after the current call, and ends the thread."""
+        self._calls.put((Future(), close))
+        self._calls.put(None)
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            done, function = call
+            if not done.set_running_or_notify_cancel():
+                continue
+            try:
+                done.set_result(function())
+            except BaseException as raised:
+                # Wrap exceptions that a coroutine cannot raise, or that would cancel it.
+                usable = isinstance(raised, Exception) and not isinstance(
+                    raised, StopIteration | CancelledError
+                )
+                done.set_exception(raised if usable else RuntimeError(describe(raised)))
+
+
+def with_suffix(method: str, arguments: Sequence[Any], suffix: str) -> Sequence[Any]:
+    """Adds the suffix to the keys in the arguments of a client's method.
+
+    >>> with_suffix("write", ("k1", 5), "-a"), with_suffix("txn", ([["r", "x", None]],), "-a")
+    (('k1-a', 5), ([['r', 'x-a', None]],))
+    """
+    if not suffix:
+        return arguments
+    if method == "txn":
+        return ([[f, f"{key}{suffix}", value] for f, key, value in arguments[0]],)
+    return (f"{arguments[0]}{suffix}", *arguments[1:])
+
+
+def _wrong_line(problem: BaseException | None, client: type[Client]) -> str:
+    """Finds a mistake in the client's own code, such as a misspelt name. Returns its file, with the line if it is known, or "" if
+    there is none."""
+    if not isinstance(problem, ImportError | NameError | AttributeError | TypeError):
+        return ""
+    if "NoneType" in str(problem):  # the cause may be a database that is still starting
+        return ""
+    # Skip a module's `__getattr__` at the end of the traceback. The mistake is in the line that uses the missing name.
+    last = [each for each in traceback.extract_tb(problem.__traceback__) if each.name != "__getattr__"][-1]
+    file = getattr(sys.modules.get(client.__module__), "__file__", None) or ""
+    if last.filename == __file__:  # the client has no such method, or the method takes other arguments
+        return Path(file).name
+    return f"{Path(file).name}, line {last.lineno}" if last.filename == file else ""
+
+
+def describe(problem: BaseException) -> str:
+    """Returns one line of text that describes an exception.
+
+    >>> describe(KeyError("k1")), describe(ValueError())
+    ("KeyError: 'k1'", 'ValueError')
+    """
+    text = " ".join(str(problem).split())[:200]
+    return f"{type(problem).__name__}: {text}" if text else type(problem).__name__

@@ -1,0 +1,249 @@
+"""`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, ClassVar, Literal
+
+import msgspec
+
+from sunder.harness.config.fault_text import SERIES
+from sunder.harness.common.options import Option, declared
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.client import Node, describe
+from sunder.harness.worlds.processes import states
+from sunder.harness.core.world import Unsupported
+from sunder.nemeses import custom
+from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
+from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS, Evidence
+
+POLL_S = 0.1
+
+OBSERVATIONS_MAX = 3
+"""How often to repeat `observe` before a fault, while its value changes."""
+
+
+class Fault:
+    """A fault of your own. Write `inject`, and if the fault lasts, `heal`.
+
+    Each of `inject`, `heal` and `observe` is a shell command that runs on the node, or a method. In a command, $NODE,
+    $ADDRESS and $PORT describe the node.
+    """
+
+    name: ClassVar[str] = ""
+    """The name for `--nemesis` and in schedules. By default, the name of the class, such as `read-only` for `ReadOnly`."""
+    effect_seconds: ClassVar[float] = 5.0
+    """The maximum time from `inject` or `heal` until `observe` returns a different value."""
+    call_seconds: ClassVar[float] = 30.0
+    """The maximum time of one call of `inject`, `heal` or `observe`."""
+    affects: ClassVar[Literal["links", "processes", "database"]] = "database"
+    """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
+    reverts: ClassVar[bool] = True
+    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
+    world: ClassVar[str] = ""
+    """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The attributes that are declared with `sunder.option`. The seed chooses one of their values for each fault."""
+
+    def __init_subclass__(cls) -> None:
+        cls.options = {**cls.options, **declared(cls)}
+        if "name" not in vars(cls):
+            cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
+
+    def inject(self, cluster: Cluster, node: Node) -> Any:
+        """Injects the fault into the node.
+
+        If the fault has no `observe`, `inject` must return evidence that the fault took effect, such as the new leader.
+        """
+        raise NotImplementedError
+
+    def heal(self, cluster: Cluster, node: Node) -> Any:
+        """Ends the fault. Also called on nodes without the fault, and again after an error."""
+
+    observe: Any = None
+    """Returns what the fault changes, such as a setting of the node. If this changes, the fault took effect."""
+
+
+CUSTOM_FAULTS: dict[str, type[Fault]] = {}
+"""The faults that users have defined, by name."""
+
+
+def add(fault: type[Fault], source: str) -> None:
+    """Adds a user's fault. Raises UsageError if it has no `inject`, or if its name is already taken."""
+    own = {name for name, each in CUSTOM_FAULTS.items() if each.__module__.startswith("sunder.harness.")}
+    if fault.name in (*FAMILIES, *FAULTS, *SERIES, *own):
+        raise UsageError(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
+    if fault.inject is Fault.inject:
+        raise UsageError(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
+    CUSTOM_FAULTS[fault.name] = fault
+    description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
+    choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}
+    instant = fault.heal is Fault.heal
+    FAMILY[fault.name] = custom.family(fault.name, description, choices, fault.affects, instant=instant)
+
+
+def command_that_heals(name: str, node: Node) -> str | None:
+    """Returns the shell command that ends a fault. Returns "" if none is needed, and None if Python code ends it."""
+    heal: Any = CUSTOM_FAULTS[name].heal
+    if CUSTOM_FAULTS[name].world:
+        return ""
+    return _command(heal, node) if isinstance(heal, str) else "" if heal is Fault.heal else None
+
+
+def _command(text: str, node: Node) -> str:
+    return f"NODE={shlex.quote(node.name)} ADDRESS={node.address} PORT={node.port}; {text}"
+
+
+async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[], int]) -> Evidence:
+    """Injects or ends a user's fault. Raises Unsupported if its code is not loaded, or if its options are wrong."""
+    kind = CUSTOM_FAULTS.get(fault.family)
+    if kind is None:
+        raise Unsupported(
+            f"the code of the fault {fault.family!r} is not loaded: name its file with --plugin"
+        )
+    nodes = [cluster.node(name) for name in fault.nodes]
+    calls = _Calls(kind(), cluster, nodes)
+    if isinstance(fault, EndCustom):
+        return await _end(fault, calls, now_ns)
+    _set_options(calls.own, kind.options, fault.values)
+    for node in nodes:
+        command = command_that_heals(fault.family, node) or ""
+        await cluster.running(node.name).keep_command(fault.family, command)
+    before, unseen = await _steady(calls)
+    returned, errors = await calls.of("inject")
+    injected_ns, mechanism = now_ns(), f"`inject` of {kind.__name__}"
+    deadline = time.monotonic() + kind.effect_seconds
+    while True:
+        if calls.own.observe:
+            after, unseen_after = await calls.of("observe")
+            doubts = [
+                f"`observe` returned {before[name]!r} on {name} before and after the fault"
+                for name in fault.nodes
+                if name in before and name in after and before[name] == after[name]
+            ]
+            doubts += [f"`observe` failed on {name}: {why}" for name, why in (unseen | unseen_after).items()]
+        else:
+            after = returned
+            doubts = [f"`inject` returned no evidence on {name}" for name, seen in after.items() if not seen]
+        doubts = [f"`inject` failed on {name}: {why}" for name, why in errors.items()] or doubts
+        if errors or not (doubts and calls.own.observe) or time.monotonic() > deadline:
+            for name in before.keys() & after.keys():
+                if before[name] != after[name] and not fault.instant:
+                    usual, _ = cluster.observed.get((fault.family, name), (before[name], None))
+                    cluster.observed[fault.family, name] = usual, after[name]
+            seen = after | errors | ({"problem": doubts[0]} if doubts else {})
+            return Evidence(not doubts, mechanism, injected_ns, now_ns(), before, seen)
+        await asyncio.sleep(POLL_S)
+
+
+async def _steady(calls: _Calls) -> tuple[dict[str, object], dict[str, object]]:
+    """Calls `observe` until two answers in a row are equal. A value that keeps changing on its own proves no fault."""
+    last, errors = await calls.of("observe")
+    moving: list[str] = []
+    for _ in range(OBSERVATIONS_MAX if last else 0):
+        await asyncio.sleep(POLL_S / 5)
+        earlier, (last, errors) = last, await calls.of("observe")
+        if not (moving := [name for name in last if last[name] != earlier.get(name, last[name])]):
+            break
+    return last, errors | dict.fromkeys(moving, "its value changes without the fault, so it proves nothing")
+
+
+async def _end(fault: EndCustom, calls: _Calls, now_ns: Callable[[], int]) -> Evidence:
+    """Calls `heal` for all nodes whose process runs. If a process is dead, the result is not verified, because the
+    fault remains on this node until `heal` is called again. The same holds if `observe` still shows the fault."""
+    running = {node.name: calls.cluster.running(node.name) for node in calls.nodes}
+    # Skip dead processes, with two exceptions: sunder's own faults can be healed without the process, and if a fault
+    # affects processes, `heal` may have to start them.
+    heals_dead = calls.own.world or calls.own.affects == "processes"
+    asked = [] if heals_dead else [*running.values()]
+    dead = {name for name, state in (await states(asked)).items() if state == "dead"}
+    calls.nodes = [node for node in calls.nodes if node.name not in dead]
+    before, _ = await calls.of("observe") if calls.own.reverts else ({}, {})
+    _, errors = await calls.of("heal")
+    injected_ns = now_ns()
+    problems = {name: f"`heal` failed on {name}: {why}" for name, why in errors.items()}
+    after: dict[str, object] = {}
+    deadline = time.monotonic() + calls.own.effect_seconds
+    while calls.own.reverts:
+        after, doubts = await _observed_after_heal(fault.family, calls, before)
+        if errors or not doubts or time.monotonic() > deadline:
+            problems = doubts | problems
+            break
+        await asyncio.sleep(POLL_S)
+    for node in calls.nodes:
+        if node.name not in problems:
+            calls.cluster.observed.pop((fault.family, node.name), None)
+            await running[node.name].keep_command(fault.family, "")
+    mechanism = f"`heal` of {type(calls.own).__name__}"
+    seen = after | errors | dict.fromkeys(dead, DEAD)
+    if problems:
+        seen["problem"] = "; ".join(problems.values())
+    if problems or dead:
+        seen[UNHEALED] = sorted({*problems, *dead})
+    return Evidence(not (problems or dead), mechanism, injected_ns, now_ns(), before, seen)
+
+
+async def _observed_after_heal(
+    family: str, calls: _Calls, before: Mapping[str, object]
+) -> tuple[dict[str, object], dict[str, str]]:
+    """Returns what `observe` shows on each node, and the reasons why the fault may still be active on some of them.
+
+    A fault has ended if `observe` has its old value again. A new value is enough if `heal` has caused it.
+    """
+    after, errors = await calls.of("observe")
+    doubts: dict[str, str] = {}
+    for (own, name), (usual, during) in calls.cluster.observed.items():
+        if own == family and name in errors:
+            doubts[name] = f"`observe` failed on {name}: {errors[name]}"
+        elif own == family and name in after and usual != after[name] in (during, before.get(name, during)):
+            doubts[name] = f"`observe` still returns {after[name]!r} on {name} after `heal`"
+    return after, doubts
+
+
+def _set_options(own: Fault, options: Mapping[str, Option], values: Values) -> None:
+    """Sets the options of a fault. Raises Unsupported for any other attribute, because the schedule may come from an
+    untrusted source."""
+    for name, value in values:
+        option = options.get(name)
+        if option is None or not (option.by_file or value == option.default):
+            raise Unsupported(
+                f"a schedule cannot set {name!r} of {own.name}: choose one of {', '.join(options) or 'no options'}"
+            )
+        try:
+            setattr(own, name, option.read(value))
+        except ValueError as problem:
+            raise Unsupported(f"{name} of {own.name} cannot be {value!r}: {problem}") from None
+
+
+@dataclass
+class _Calls:
+    """Calls the commands or methods of a user's fault on several nodes."""
+
+    own: Fault
+    cluster: Cluster
+    nodes: list[Node]
+
+    async def of(self, name: str) -> tuple[dict[str, object], dict[str, object]]:
+        """Calls a method for each node. Returns the answers, and the errors of the nodes where it failed."""
+        answers, errors = dict[str, object](), dict[str, object]()
+        what: Any = getattr(self.own, name)
+        for node in self.nodes if what else ():
+            try:
+                async with asyncio.timeout(self.own.call_seconds):
+                    call = partial(_run, what) if isinstance(what, str) else what
+                    answer = await self.cluster.call(call, node)
+                answers[node.name] = msgspec.to_builtins(answer, enc_hook=str, order="deterministic")
+            except Exception as problem:
+                errors[node.name] = describe(problem)
+        return answers, errors
+
+
+def _run(text: str, cluster: Cluster, node: Node) -> str:
+    return cluster.run(node, "sh", "-c", _command(text, node)).strip()

@@ -1,0 +1,261 @@
+"""Waits until the cluster of a user's database has formed, sets it up, and proves that its nodes share their data."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import aclosing, closing, suppress
+from dataclasses import dataclass
+from itertools import cycle
+from typing import TYPE_CHECKING, Any
+
+from sunder.checkers.health.formation import Formed
+from sunder.checkers.models import MODELS
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster import sockets as connections
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client import describe
+from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
+from sunder.harness.core.properties import Violated, properties_of
+from sunder.harness.common.tasks import explained
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently
+from sunder.history.op import NO_CONNECTION
+from sunder.workloads.connection import Definite, Indefinite
+
+if TYPE_CHECKING:
+    from sunder.harness.core.database import System
+
+POLL_S = 0.1
+
+SET_UP_SECONDS = 30.0
+"""How long to repeat `set_up` while it fails."""
+
+MISTAKES = (ImportError, NameError, AttributeError, TypeError)
+"""Exceptions that show a mistake in the code of `set_up`. Repeating the call would not help."""
+
+FIRST_READ_S = 30.0
+"""The maximum time to wait until a node answers a read. If no node answers in time, the test starts anyway, because the
+client may have a bug.
+"""
+
+REFUSAL_S = 2.0
+"""A node that refuses reads for this long, and may do so by design, is a standby."""
+
+TRIAL_S = 5.0
+"""How long to wait until the node that took a marker returns it. Otherwise, the client cannot use new keys."""
+
+UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
+"""Matches the errors of requests that no node has answered."""
+
+OUTCOMES = ("saw", "missed", "standby")
+
+HOPELESS = (*MISTAKES, UsageError)
+"""Exceptions after which a client will not write a marker at the next attempt either."""
+
+
+@dataclass
+class Formation:
+    cluster: Cluster
+    unformed_seconds: float
+    """How long to wait for the cluster to form before `set_up` is called."""
+    problem: str = ""
+    """The reason why the cluster has not formed yet. Empty if the reason is not known."""
+
+    @property
+    def system(self) -> System:
+        return self.cluster.system
+
+    async def begin(self) -> None:
+        """Waits until the cluster has formed, calls `set_up`, and waits until a node answers.
+
+        Raises NodeProblem if `set_up` fails.
+        """
+        with explained(self.system.name, lambda: self.problem.removeprefix("; ")):
+            await self._set_up()
+        await self._first_read()
+        await self._check_properties()
+
+    async def formed(self) -> bool:
+        try:
+            async with asyncio.timeout(self.system.restart_seconds):
+                formed = bool(await self.cluster.call(self.system.formed))
+        except UsageError:
+            raise
+        except Exception as raised:  # an exception means that the cluster has not formed yet
+            self.problem = f"; `formed` raised {describe(raised)}"
+            return False
+        self.problem = ""
+        return formed
+
+    async def _set_up(self) -> None:
+        """Waits until the cluster has formed, and calls `set_up`. If that fails, tries again, because a new cluster may
+        refuse its first requests.
+
+        Raises NodeProblem if it still fails after SET_UP_SECONDS, or at once if the method's own code is wrong.
+        """
+        clock = asyncio.get_running_loop()
+        early, end = clock.time() + self.unformed_seconds, 0.0
+        is_set_up, failed = False, ""
+        while True:
+            formed = await self.formed()
+            if formed and not end:
+                end, failed = clock.time() + SET_UP_SECONDS, ""
+            if not is_set_up and (formed or clock.time() > early):
+                try:
+                    await self.cluster.call(self.system.set_up)
+                    is_set_up, failed = True, ""
+                except Exception as raised:
+                    # Report the first error. Later errors may only be its consequences, such as "table exists already".
+                    failed = failed or describe(raised)
+                    if formed and (isinstance(raised, MISTAKES) or clock.time() >= end):
+                        raise NodeProblem(f"`set_up` of {self.system.name} failed: {failed}") from raised
+            if formed and is_set_up:
+                return
+            self.problem += failed and f"; `set_up` failed: {failed}"
+            await asyncio.sleep(POLL_S)
+
+    async def _first_read(self) -> None:
+        """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader."""
+        client = self.cluster.client
+        if not hasattr(client, "read") or self.system.settings.workload in MODELS:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_READ_S):
+                for node in cycle(self.cluster.nodes):
+                    async with aclosing(DriverConnection(client, lambda _, node=node: node)) as connection:
+                        if await connection.answers():
+                            return
+                    await asyncio.sleep(POLL_S)
+
+    async def _check_properties(self) -> None:
+        """Calls the properties once, so that mistakes in their code end the run before it begins."""
+        client, cluster = self.cluster.client, self.cluster
+        async with aclosing(
+            DriverConnection(client, lambda _: cluster.leader or cluster.nodes[0])
+        ) as connection:
+            for name, about in properties_of(client).items():
+                with suppress(Definite, Indefinite, Violated):
+                    await connection.hold(name, about)
+
+    async def prove(self) -> Formed:
+        """Writes a marker for each node through one node, and waits until each node that serves reads returns its own.
+
+        Each node has its own marker, because a read may take the value away, as `pop` of a user's model does.
+        """
+        if len(self.cluster.nodes) == 1:
+            return Formed()
+        connections.watch()
+        clock, failed, why = (
+            asyncio.get_running_loop(),
+            False,
+            "the client has no operations on keys of sunder's choice",
+        )
+        for method in methods(self.cluster):
+            try:
+                writer, markers, empty = await self._write_markers(method)
+                began = clock.time()
+                await self._await_own(writer, markers[writer], empty)
+            except FAILURES as problem:
+                # A client that cannot use a new key fails in another way than a cluster that does not answer.
+                failed, why = bool(UNREACHED.match(str(problem))), str(problem)
+                continue
+            others = [node for node in markers if node != writer]
+            answers = await concurrently(self._await(node, markers[node], empty) for node in others)
+            seen = {writer: "saw", **dict(zip(others, answers, strict=True))}
+            saw, missed, standbys = (tuple(n for n in markers if seen[n] == each) for each in OUTCOMES)
+            silent = {node: error for node, error in seen.items() if error not in OUTCOMES}
+            seconds = round(clock.time() - began, 1)
+            refusals = await concurrently(self._refusal(method, node) for node in saw if node != writer)
+            read_only = {node: error for node, error in refusals if error}
+            return Formed(
+                writer,
+                saw,
+                missed,
+                standbys,
+                silent,
+                seconds,
+                "",
+                read_only,
+                self._unreached(),
+                self.cluster.following,
+            )
+        return Formed(unmarked=why, unanswered=failed)
+
+    async def prove_again(self, before: Formed) -> Formed:
+        """Like `prove`, but repeats it for a while if the nodes do less than they did `before` the faults."""
+        clock = asyncio.get_running_loop()
+        end = clock.time() + self.system.formation_seconds
+        while (formed := await self.prove()).decline(before) and clock.time() < end:
+            await asyncio.sleep(5 * POLL_S)
+        return formed
+
+    async def _refusal(self, method: Method, node: str) -> tuple[str, str]:
+        """Returns the node, and why it does not accept a write. The reason is empty if it does."""
+        try:
+            with closing(Marker.new(self.cluster, method)) as marker:
+                await marker.write(node)
+        except FAILURES as problem:
+            return node, str(problem)
+        return node, ""
+
+    def _unreached(self) -> tuple[str, ...]:
+        return () if self.system.settings.service else connections.unreached(self.cluster.nodes)
+
+    async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
+        """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.
+
+        Raises one of FAILURES if no node accepts the writes in time.
+        """
+        clock = asyncio.get_running_loop()
+        end = clock.time() + self.system.formation_seconds
+        while True:
+            problems: list[Definite | Indefinite] = []
+            for writer in writers(self.cluster):
+                # Take new keys for each attempt, because a write without an answer may still take effect.
+                markers = {node.name: Marker.new(self.cluster, method) for node in self.cluster.nodes}
+                try:
+                    with closing(markers[writer]) as own:
+                        empty = await own.read(writer)
+                    for marker in markers.values():
+                        with closing(marker):
+                            await marker.write(writer)
+                    return writer, markers, empty
+                except FAILURES as problem:
+                    problems.append(problem)
+            if clock.time() > end or all(isinstance(each.__cause__, HOPELESS) for each in problems):
+                raise problems[0]
+            await asyncio.sleep(POLL_S)
+
+    async def _await_own(self, writer: str, marker: Marker, empty: Any) -> None:
+        """Raises Definite if the node that took a marker does not return it, as after an UPDATE of a missing row."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TRIAL_S):
+                while await self._await(writer, marker, empty) != "saw":
+                    await asyncio.sleep(POLL_S)
+                return
+        raise Definite(f"{writer} accepted a write of a new key, but did not return it")
+
+    async def _await(self, node: str, marker: Marker, empty: Any) -> str:
+        """Reads a marker until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
+        clock = asyncio.get_running_loop()
+        began, outcome = clock.time(), ""
+        with closing(marker):
+            while True:
+                try:
+                    if await marker.read(node) != empty:
+                        return "saw"
+                    outcome = "missed"
+                except FAILURES as problem:
+                    if outcome != "missed":
+                        outcome = "standby" if self._stands_by(node, problem) else str(problem)
+                waited = clock.time() - began
+                if waited > self.system.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
+                    return outcome
+                await asyncio.sleep(POLL_S)
+
+    def _stands_by(self, node: str, problem: Exception) -> bool:
+        """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
+        is_expected = isinstance(problem, Definite) and not UNREACHED.match(str(problem))
+        return is_expected or not self.system.standbys_serve or self.cluster.follows(node)

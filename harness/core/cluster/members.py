@@ -1,0 +1,182 @@
+"""Lets the nodes of a user's database leave its cluster, and join it again with an empty disk."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from functools import partial
+from shlex import quote
+from typing import Any, Literal
+
+from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.client import Node, describe
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import State
+from sunder.harness.common.tasks import from_each
+from sunder.harness.core.world import World
+from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
+from sunder.nemeses.membership import TOO_FEW, RingFault
+from sunder.nemeses.process import Resume
+
+AGAIN_S = 0.5
+PATIENCE_S = 10.0
+"""How long to repeat a request that the database refuses."""
+
+
+Stage = Literal["leaving", "away", "joining"]
+
+
+class Members:
+    """Changes the members of a cluster, and remembers which changes are not complete."""
+
+    def __init__(self, cluster: Cluster, world: World) -> None:
+        self._system = cluster.system
+        self._cluster = cluster
+        self._world = world
+        self._stages: dict[str, Stage] = {}
+        """The nodes whose last change is not complete. Nodes without an entry are members."""
+        self._changes = 0
+        self._is_confirmed = False
+        """Whether the database has listed its members."""
+
+    async def inject(self, fault: RingFault) -> Evidence:
+        """Makes a membership change. It is verified if the database accepts it, and if a joining node serves clients."""
+        before, injected_ns, problems = self._shown(), self._world.now_ns(), list[str]()
+        # Without a majority, do not even try, because this would delay the heal that starts the other members.
+        if await self._lacks_majority(fault):
+            problems.append(TOO_FEW)
+        for change in [] if problems else self._changes_of(fault):
+            try:
+                await change
+            except Exception as refused:
+                problems.append(describe(refused))
+        mechanism, after = f"`leave` and `join` of {type(self._system).__name__}", self._shown()
+        if problems:
+            after["refused" if after == before else "failed"] = "; ".join(problems)
+        elif not self._is_confirmed and not isinstance(fault, SettleRing):
+            after[UNCONFIRMED] = (
+                "the database did not confirm the change: add a method `members` to its class"
+            )
+        return Evidence(not problems, mechanism, injected_ns, self._world.now_ns(), before, after)
+
+    def _changes_of(self, fault: RingFault) -> list[Coroutine[Any, Any, None]]:
+        match fault:
+            case Leave(node):
+                return [self._leave(node)]
+            case Join(node):
+                return [self._settle(node)]
+            case Replace(dead, node):
+                return [self._replace(dead, node)]
+            case SettleRing():
+                return [self._settle(node) for node in [*self._stages]]
+
+    async def _lacks_majority(self, fault: RingFault) -> bool:
+        """Whether the members that run are no majority. Most databases then refuse all changes."""
+        if isinstance(fault, SettleRing) and not self._stages:
+            return False  # there is nothing to change
+        members = [name for name in self._world.nodes if self._stages.get(name) != "away"]
+        states = await from_each([self._cluster.running(name) for name in members], _state)
+        running = {name for name, state in states.items() if state == "running"}
+        running -= {fault.dead} if isinstance(fault, Replace) else set()
+        return 2 * len(running) <= len(members)
+
+    async def _replace(self, dead: str, node: str) -> None:
+        await self._world.inject(Kill((dead,)))
+        await self._leave(dead)
+        await self._join(node)
+
+    async def _settle(self, node: str) -> None:
+        """Lets a node join. If an earlier attempt to leave failed, the node leaves first."""
+        if self._stages.get(node) == "leaving":
+            await self._leave(node)
+        await self._join(node)
+
+    def _shown(self) -> dict[str, object]:
+        ring = {"epoch": self._changes, "phase": "changing" if self._stages else "settled"}
+        return {
+            node: {**ring, "member": self._stages.get(node) in (None, "leaving")}
+            for node in self._world.nodes
+        }
+
+    async def _leave(self, name: str) -> None:
+        """Lets a node leave. If the database refuses, the node keeps running, and the fault SettleRing tries again."""
+        if self._stages.get(name, "leaving") != "leaving":
+            raise ValueError(f"{name} has already left the cluster")
+        self._stages[name] = "leaving"
+        self._cluster.unusable.add(name)
+        self._cluster.running(name).is_dismissed = True
+        try:
+            await self._ask(self._system.leave, name)
+            await self._ask(partial(self._confirm, is_member=False), name)
+        except Exception:
+            self._cluster.unusable.discard(name)
+            if await self._cluster.running(name).state() == "dead":
+                await self._cluster.running(name).launch()
+            self._cluster.running(name).is_dismissed = False
+            raise
+        self._cluster.running(name).has_left = True
+        self._stages[name] = "away"
+        self._changes += 1
+
+    async def _join(self, name: str) -> None:
+        """Starts a node with an empty disk as a new member. Waits until the node serves clients, and until the database
+        lists it as a member."""
+        if name not in self._stages:
+            raise ValueError(f"{name} is a member already")
+        running = self._cluster.running(name)
+        if self._stages[name] == "away":
+            assert not running.program.start, (
+                "the disk of a database that ran before the test must not be emptied"
+            )
+            await self._world.inject(Resume((name,)))  # otherwise, a pause would continue in the new process
+            await running.signal("KILL")
+            await running.remote.check_output(f"find {quote(running.program.directory)} -mindepth 1 -delete")
+            await self._ask(self._system.join, name)
+            members = [each for each in self._world.nodes if self._stages.get(each) != "away"]
+            addresses = {each: self._cluster.running(each).address for each in [*members, name]}
+            await running.change(self._system.program_to_join(name, addresses, self._changes))
+            await running.launch()
+            running.is_dismissed = False
+            running.has_left = False  # only now, or a restart at this moment would start the node twice
+            # From now on, the other nodes may rely on votes or data that this node has stored, so its disk must not be
+            # emptied again.
+            self._stages[name] = "joining"
+            self._changes += 1
+        if problem := await running.recovers():
+            raise RuntimeError(f"{name} did not join: {problem}")
+        await self._ask(self._system.joined, name)
+        # `cluster.members` does not contain this node yet, so another member confirms the change.
+        await self._ask(partial(self._confirm, is_member=True), name)
+        self._cluster.unusable.discard(name)
+        del self._stages[name]
+
+    async def _confirm(self, cluster: Cluster, node: Node, *, is_member: bool) -> None:
+        """Raises ValueError if the database's list of members contradicts `is_member`."""
+        members = await cluster.call(self._system.members)
+        self._is_confirmed |= members is not None
+        if members is not None and is_member != bool({node.name, node.address} & {*members}):
+            raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
+
+    async def _ask(self, change: Callable[[Cluster, Node], Any], name: str) -> None:
+        """Asks the database for a change. Tries again for a while, because many databases make only one change at a time."""
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                async with asyncio.timeout(self._system.restart_seconds):
+                    running = self._cluster.running(name)
+                    node = Node(name, running.address, running.program.port)
+                    return await self._cluster.change(change, node)
+            except Exception:
+                if time.monotonic() > deadline:
+                    raise
+                await asyncio.sleep(AGAIN_S)
+
+
+async def _state(node: RunningNode) -> State:
+    try:
+        return await node.state()
+    except NodeProblem:
+        return "dead"  # the machine does not answer

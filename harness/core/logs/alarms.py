@@ -1,0 +1,526 @@
+"""Finds alarms in a node's log: panics, failed assertions, dead threads, and reports of sanitizers.
+
+The runner records them in the history, because checkers read only the history. A pattern is listed only if a healthy
+program never prints it. An exception that a program has caught and logged is no alarm, because every lost connection
+causes one.
+"""
+
+import re
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
+from sunder.harness.core.logs import log_lines, stack_traces
+from sunder.harness.core.world import Output
+from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Remark
+
+MATCHES_MAX = 50
+"""The maximum number of alarms of each kind that are recorded for each node."""
+
+EXCEPTIONS_MAX = 3
+"""The maximum number of handled exceptions that are recorded for each node. They are only examples."""
+
+TEXT_MAX = 240
+LINE_MAX = 600
+"""Patterns read only this many characters of a line, so that long lines take little time."""
+TRACE_LINES_MAX = 40
+REPORT_LINES_MAX = 300
+GAP_LINES_MAX = 7
+"""A report ends if this many lines in a row are no frames."""
+AFTERMATH_LINES_MAX = 15
+LAST_LINES = 10
+
+TRACEBACK = "Traceback (most recent call last):"
+
+_PATTERNS: dict[Alarm, str] = {
+    "race": r"WARNING: (?:DATA RACE|ThreadSanitizer: data race)",
+    "sanitizer": r"(?:ERROR|WARNING): \w+Sanitizer: |\.[a-zA-Z]+:\d+(?::\d+)?: runtime error: ",
+    "recovered": r"\bpanic serving |(?i:\brecover(?:ed|ing)(?: from)?(?: a)? panic\b|\bpanic recovered\b"
+    r"|\bcaught (?:a )?panic\b)",
+    "thread": r"\bthread '.*' (?:\(\d+\) )?(?:panicked at|has overflowed its stack)|Exception in thread \""
+    r"|Exception in thread .*:$|Uncaught exception in thread|Exception ignored in thread started by"
+    r"|\bUnhandledPromiseRejection|Exception in thread Thread\[|Exception occurred from thread ",
+    "assertion": r"\bAssertionError(?::|$| \[)|\bAssertion [`'‘\"(].*[`'’\")] failed|\bTRAP: [Ff]ailed ?Assert"
+    r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b(?! (?:count|total))|\bfailing assertion: )|\] Check failed: "
+    r"|\bInvariant failure|\bFatal assertion",
+    "crash": r"^panic: |^Fatal Python error|^SIG(?:SEGV|ABRT|BUS|ILL|FPE): |\bSegmentation fault\b|BUG REPORT START"
+    r"|\bterminate called |\bterminating (?:with|due to) uncaught exception|\bjava\.lang\.OutOfMemoryError"
+    r"|A fatal error has been detected by the Java|\*\*\* (?:stack smashing|buffer overflow) detected"
+    r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
+    r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: "
+    r"|^(?:free|malloc|realloc|munmap_chunk|malloc_consolidate|mremap_chunk)\(\): |^Fatal glibc error: "
+    r"|(?:^|\t)D?PANIC\t|\blevel=d?panic\b"
+    rf"|^corrupted (?:size vs\. prev_size|double-linked list)|{SHELL_NOTICE}",
+}
+_ALARMS: dict[Alarm, re.Pattern[str]] = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
+
+_GO_ALARM = re.compile(r"(?:^|\s)(?:panic|fatal error): ")
+"""Matches an alarm only if a stack trace follows, because other programs use the same words for ordinary errors."""
+_GO_PANICKED = re.compile(r"(?:^|\s)(?:panic|runtime\.gopanic)(?:\(.*\))?$")
+"""Matches the frame of a panic. It shows a recovered panic, whatever the message above the trace says."""
+_GOROUTINE = re.compile(r"goroutine \d+ .*\[.*\]:$")
+
+_SIGNAL = re.compile(
+    r"^SIG[A-Z]+: |Fatal Python error: Aborted|Segmentation fault|\b(?:got|terminated by|crashed by) signal"
+    f"|{SHELL_NOTICE}"
+)
+
+_CALM = re.compile(r"^.{0,80}?(?:\b(?:TRACE|DEBUG|INFO|NOTICE)\b|\blevel\W{1,4}(?:trace|debug|info)\b)")
+_WARNING = re.compile(r"^.{0,80}?\bWARN(?:ING)?\b")
+_MENTION = re.compile(r"(?i:assert(?:ion)? fail(?:ed|ure)\b(?! ?[:(]))|\S java\.lang\.OutOfMemoryError")
+"""Matches words that also occur in ordinary sentences. At a low level and without a stack trace, they are no alarm."""
+
+_UNHANDLED = re.compile(
+    r"unhandled|uncaught|unexpected|internal|\bbug\b|exception (?:in|on|occurred)|error handling",
+    re.IGNORECASE,
+)
+"""Matches what the last resort of a Python server prints above an exception that no other code has caught."""
+_TOP_FRAME = re.compile(r", in (?:<module>|_run_module_as_main)$")
+_WORKER_FRAME = re.compile(r'multiprocessing/process\.py", line \d+, in _bootstrap$')
+_DEAD_TASK = "Task exception was never retrieved"
+_INTERRUPTED = re.compile(
+    r"(?:\w+\.)*(?:KeyboardInterrupt|SystemExit|CancelledError|EOFError|IncompleteReadError|TimeoutError"
+    r"|BrokenPipeError|Connection\w*Error|OSError: \[Errno (?:101|113)])"
+)
+"""Matches the exceptions that end a worker or a task when it is stopped, or when its peer disappears."""
+
+_OF_STORE = re.compile(r"\bends itself: |\bcould not start: ")
+_DISK = re.compile(
+    r"\bDiskError\b|no space left on device|input/output error|read-only file system|\bENOSPC\b|\bEIO\b|disk quota exceeded"
+    r"|\b[1-9]\d* damaged records skipped|cannot recover from the data directory|disk could not be read back"
+    r"|the log is broken|left the log in doubt",
+    re.IGNORECASE,
+)
+_EXCEPTION = re.compile(r"^(?:[a-z]\w*\.)+[A-Z]\w*(?:Exception|Error)\b")
+_LOST_PEER = re.compile(
+    r"BrokenPipeError|ConnectionResetError|SocketException: (?:Connection reset|Broken pipe)"
+    r"|\bInterruptedException|\bRejectedExecutionException"
+)
+"""Matches the exceptions that end the thread of one connection when the other end disappears, or a thread of Java when
+its program shuts down."""
+_SIGN = re.compile(
+    "panic|fatal|assert|exception|traceback|sanitizer|data race|runtime error|segmentation|sig(?:nal|segv|abrt|bus|ill|fpe)"
+    "|terminat|outofmemory|bug report|detected|double free|check failed|invariant|crash dump|overflowed|unhandledpromise"
+    "|disk|no space|output error|read-only|enospc|eio|damaged|cannot recover|is broken|doubt|ends itself|could not start"
+    r"|\(\): |corrupted |aborted|bus error|illegal instruction"
+)
+"""Matches the lower-case form of every line that a pattern above matches. This search is ten times as fast."""
+
+_COLOR = re.compile(r"\x1b\[[\d;]*m")
+_PREFIX = re.compile(
+    r"(?:[\w.-]+ *\| ?|\[[^]]{0,60}]:? |(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]:(?: |$)|std(?:out|err) [FP] )*"
+)
+"""Matches what supervisors and collectors put before each line."""
+_ADDRESS = re.compile(r"\b0x[0-9a-fA-F]{4,}\b")
+_CHAINED = re.compile("direct cause of the following|another exception occurred:$")
+_ERROR = re.compile(r"error|exception|fatal|fail|cannot|could not|unable|abort", re.IGNORECASE)
+
+
+class Findings(NamedTuple):
+    matches: list[Match]
+    left_out: int
+    """The number of further alarms."""
+
+
+def scan(
+    output: Output,
+    *,
+    began_ns: int | None = None,
+    strict: bool = False,
+    expected: Iterable[str] = (),
+    exits: Iterable[Exit] = (),
+) -> Findings:
+    """Returns the alarms in a node's log, and the other lines that checkers need.
+
+    These are the lines with one of the `expected` texts, and the last lines before each of the `exits`. With `strict`,
+    every traceback and every disk error is an alarm. `began_ns` is the wall-clock time at which the run began.
+    """
+    expected, exits = [*expected], [*exits]
+    matches, left_out = _scan(_Log(output, began_ns, strict), expected, exits)
+    for path, file in output.files.items():
+        more = _scan(_Log(file, began_ns, strict), expected, exits if file.is_stderr else ())
+        matches += [msgspec.structs.replace(each, file=path) for each in more.matches]
+        left_out += more.left_out
+    return Findings(matches, left_out)
+
+
+def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> Findings:
+    last = [
+        report for each in exits if (report := log.uncaught(each) if each.cause else log.last_before(each))
+    ]
+    fatal = {report.first for report in last if TRACEBACK in report.lines[0]}
+    counts = Counter[str]()
+    matches: list[Match] = []
+    for report in log.reports():
+        if report.kind == "exception" and report.first in fatal:  # the program has not survived it
+            continue
+        counts[report.kind] += 1
+        if counts[report.kind] <= (EXCEPTIONS_MAX if report.kind == "exception" else MATCHES_MAX):
+            matches.append(log.match(report))
+    # Disk errors are left out of this number, because a full disk causes thousands of them.
+    left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in ("exception", "disk"))
+    return Findings([*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out)
+
+
+class _Report(NamedTuple):
+    """An alarm or an exception, with all its lines."""
+
+    kind: Alarm | Remark
+    text: str
+    lines: list[str]
+    first: int
+    end: int
+    """The index of the first line of the log after the report."""
+
+
+class _Log:
+    def __init__(self, output: Output, began_ns: int | None, strict: bool) -> None:
+        self._lines = output.text.split("\n")
+        self._output = output
+        self._began_ns = began_ns
+        self._strict = strict
+
+    def reports(self) -> Iterator[_Report]:
+        end = 0
+        fatal: _Report | None = None
+        for number, line in enumerate(self._lines):
+            if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
+                end = report.end
+                if fatal is None or not _is_aftermath(report, fatal):
+                    fatal = report if report.kind in ("assertion", "crash", "sanitizer") else fatal
+                    yield report
+
+    def _report(self, first: int, unused: int) -> _Report | None:
+        """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
+        parts = _unwrapped(self._lines[first])
+        text = next(filter(self._kind, parts), "")
+        kind = self._kind(text)
+        if _is_fatal(self._lines[first]):
+            kind, text = kind if kind == "assertion" else "crash", parts[0]
+        is_python = any(TRACEBACK in part for part in parts) or (kind == "thread" and text.endswith(":"))
+        if is_python and (report := self._traceback(first, is_thread=kind == "thread")):
+            return report
+        if kind is None and any(map(_GO_ALARM.search, parts)):
+            lines, end = self._block(first)
+            if any(map(_GOROUTINE.search, lines)):
+                return _Report("crash", next(filter(_GO_ALARM.search, parts)), lines, first, end)
+        if kind is None and any(map(_GO_PANICKED.search, parts)):
+            return self._recovered(first, unused)
+        if kind is None:
+            return None
+        if kind in ("disk", "exception"):
+            return _Report(kind, text, [], first, first + 1)
+        lines, end = self._block(first)
+        if _is_mention(self._lines[first], text, lines):
+            return None
+        if (
+            kind == "thread" and "panicked at" in text and text.endswith(":")
+        ):  # Rust's message is in the next line
+            text = " ".join(lines[lines.index(text) :][:2])
+        # Loggers of Java print the exception in the line below their message.
+        is_harmless = _LOST_PEER.search(" ".join(lines[:2]) if kind == "thread" else text)
+        return _Report("exception" if is_harmless else kind, text, lines, first, end)
+
+    def _kind(self, text: str) -> Alarm | Remark | None:
+        if self._strict and _DISK.search(text):
+            return "disk"
+        if self._strict and _OF_STORE.search(text):
+            return "crash"
+        for kind, pattern in _ALARMS.items():
+            if pattern.search(text):
+                return kind
+        return "exception" if _EXCEPTION.match(text) else None
+
+    def _block(self, first: int) -> tuple[list[str], int]:
+        """Returns the lines of the report that begins here, and the index of the line after it.
+
+        A program may announce one crash several times before its stack trace. These lines belong to one report.
+        """
+        lines = _unwrapped(self._lines[first])
+        kept, end = len(lines), first + 1
+        has_frames = any(stack_traces.frame_at(lines, i) for i in range(kept))
+        for number in range(first + 1, min(len(self._lines), first + REPORT_LINES_MAX)):
+            parts = _unwrapped(self._lines[number])
+            kind = self._kind(parts[0])
+            is_alarm = kind not in (None, "exception")
+            if is_alarm and not _continues(lines, parts[0], kind, has_frames):
+                break
+            if number - end > GAP_LINES_MAX or (self._strict and log_lines.moment(self._lines[number])):
+                break
+            lines += parts
+            is_frame = any(
+                stack_traces.frame_at(lines, i) for i in range(len(lines) - len(parts), len(lines))
+            )
+            has_frames |= is_frame
+            if (
+                is_frame
+                or is_alarm
+                or (number == first + 1 and lines[0].endswith(":"))
+                or "what():" in parts[0]
+            ):
+                kept, end = len(lines), number + 1
+        return lines[:kept], end
+
+    def _recovered(self, panicked: int, unused: int) -> _Report | None:
+        """Returns the report around the frame of a panic in a Go trace."""
+        earlier = range(panicked, max(unused, panicked - TRACE_LINES_MAX) - 1, -1)
+        first = next(
+            (i for i in earlier if any(map(_GOROUTINE.search, _unwrapped(self._lines[i])))), panicked
+        )
+        if first > unused and _GOROUTINE.match(_unwrapped(self._lines[first])[0]):
+            first -= 1  # the message is above the trace
+        lines, end = self._block(first)
+        is_frame = any(
+            (frame := stack_traces.frame_at(lines, i)) and frame.function in ("panic", "runtime.gopanic")
+            for i in range(len(lines))
+        )
+        return _Report("recovered", lines[0] or "panic", lines, first, end) if is_frame else None
+
+    def _traceback(self, first: int, *, is_thread: bool) -> _Report | None:
+        """Returns the Python traceback that begins here. Of chained exceptions, returns only the last."""
+        lines: list[str] = []
+        text, end = "", first + 1
+        for number in range(first, min(len(self._lines), first + REPORT_LINES_MAX)):
+            for part in _unwrapped(self._lines[number]):
+                if _CHAINED.search(part):
+                    lines, text = [], ""
+                elif text and part.strip():
+                    break
+                elif TRACEBACK in part or (lines and not text and part[:1].isspace()):
+                    lines, end = [*lines, part], number + 1
+                elif lines and part.strip():
+                    if len(lines) == 1:  # the traceback is incomplete
+                        break
+                    lines, text, end = [*lines, part], part, number + 1
+            else:
+                if lines or number == first or end > first + 1:
+                    continue
+            break
+        if not lines:
+            return None
+        kind, top = self._kind(text), "".join(lines[1:2])
+        above = "\n".join(line[:LINE_MAX] for line in self._lines[max(0, first - 2) : first + 1])
+        is_worker = _WORKER_FRAME.search(top) or _DEAD_TASK in above
+        is_caught = not (is_thread or is_worker or _TOP_FRAME.search(top) or _UNHANDLED.search(above))
+        if kind not in ("assertion", "disk") or (is_caught and not self._strict):
+            is_dead = (is_thread and not _LOST_PEER.match(text)) or (
+                is_worker and not _INTERRUPTED.match(text)
+            )
+            kind = "traceback" if self._strict else "thread" if is_dead else "exception"
+        return _Report(kind, text or lines[0], lines, first, end)
+
+    def last_before(self, ended: Exit) -> _Report | None:
+        """Returns the end of the log at an exit. If it ends with a stack trace, returns its exception."""
+        times = self._output.times
+        end = next((each.line for each in times if each.earliest_ns >= ended.at_ns), len(self._lines))
+        if ended.program:  # it was started again, and the other programs went on
+            notice = f"{ended.program} ended with status "
+            end = next((i for i in reversed(range(end)) if self._lines[i].startswith(notice)), end)
+        while end and not self._lines[end - 1].strip():
+            end -= 1
+        for first in range(end - 1, max(0, end - REPORT_LINES_MAX) - 1, -1):
+            text = _unwrapped(self._lines[first])[0]
+            if TRACEBACK in text and (report := self._traceback(first, is_thread=False)):
+                if report.end >= end - 2:
+                    return report._replace(kind="last")
+                break
+        start = max(0, end - LAST_LINES)
+        lines = [_unwrapped(line)[0] for line in self._lines[start:end]]
+        told = [i for i in range(len(lines)) if lines[i].strip() and not stack_traces.frame_at(lines, i)]
+        chosen = [i for i in told if _ERROR.search(lines[i])] or told
+        return _Report("last", lines[chosen[-1]], lines, start + chosen[-1], end) if chosen else None
+
+    def uncaught(self, ended: Exit) -> _Report | None:
+        """Returns the exception that ended the main thread of Python while sunder stopped the process."""
+        if ended.how not in UNCAUGHT_EXITS or ended.cause == STARTING_CLUSTER:
+            return None
+        report = self.last_before(ended)
+        if report is None or TRACEBACK not in report.lines[0] or _INTERRUPTED.match(report.text):
+            return None
+        earliest_ns, latest_ns = self._time(report.first)[1] or (0, 0)
+        is_new = (earliest_ns if ended.how == TERMINATED else latest_ns) >= ended.running_ns
+        return (
+            report._replace(kind="uncaught")
+            if is_new and _TOP_FRAME.search("".join(report.lines[1:2]))
+            else None
+        )
+
+    def containing(self, texts: Iterable[str]) -> Iterator[Match]:
+        """Yields the lines that contain one of these texts, at most one for each text and second."""
+        for text in dict.fromkeys(texts):
+            wanted, seen = text.lower(), set[int | None]()
+            for number, line in enumerate(self._lines):
+                if wanted in line.lower():
+                    at_ns, between_ns = self._time(number)
+                    if (second := between_ns and between_ns[1] // 10**9) not in seen:
+                        seen.add(second)
+                        yield Match(number + 1, "expected", text, at_ns, between_ns)
+
+    def match(self, report: _Report) -> Match:
+        at_ns, between_ns = self._time(report.first)
+        if report.kind == "exception":
+            return Match(report.first + 1, report.kind, _told(report.text), at_ns, between_ns)
+        frames = stack_traces.own_frames(report.lines, is_race=report.kind == "race")
+        trace = [_told(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
+        return Match(
+            report.first + 1,
+            report.kind,
+            _told(report.text.strip()),
+            at_ns,
+            between_ns,
+            where=_told(", ".join(map(str, frames))),
+            origin=_told(", ".join(dict.fromkeys(frame.name for frame in frames))),
+            trace=tuple(trace) if len(trace) > 1 else (),
+        )
+
+    def _time(self, number: int) -> tuple[int | None, tuple[int, int] | None]:
+        """Returns when a line was written, and the limits of this time by the harness's clock."""
+        earlier = (log_lines.moment(line) for line in reversed(self._lines[max(0, number - 3) : number + 1]))
+        stamp_ns, is_wall, _ = next(filter(None, earlier), (None, False, ""))
+        if stamp_ns is not None and is_wall:
+            stamp_ns = None if self._began_ns is None else stamp_ns - self._began_ns
+        position = bisect_right(self._output.times, number, key=lambda each: each.line) - 1
+        if position < 0:
+            return stamp_ns, None
+        _, earliest_ns, latest_ns = self._output.times[position]
+        # A fault may have changed the node's clock, so use the line's own time only if it is possible.
+        is_possible = stamp_ns is not None and earliest_ns <= stamp_ns <= latest_ns
+        return stamp_ns if is_possible else latest_ns, (earliest_ns, latest_ns)
+
+
+def _is_mention(line: str, text: str, lines: list[str]) -> bool:
+    """Whether a line only talks about an alarm. `text` is its message, and `lines` are its report."""
+    is_calm = _CALM.match(line) or (_WARNING.match(line) and "OutOfMemoryError" in text)
+    has_frames = any(stack_traces.frame_at(lines, i) for i in range(len(lines)))
+    return bool(is_calm and _MENTION.search(text)) and not has_frames
+
+
+def _is_aftermath(report: _Report, fatal: _Report) -> bool:
+    """Whether a report only names the signal with which a program ends itself after the alarm `fatal`."""
+    is_near = report.first - fatal.end <= AFTERMATH_LINES_MAX
+    return is_near and bool(_SIGNAL.search(report.text)) and not _SIGNAL.search(fatal.text)
+
+
+def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_frames: bool) -> bool:
+    """Whether a line that looks like an alarm belongs to the report with these lines."""
+    if text.startswith("panic: "):
+        # A logger of Go prints the message with a trace, and then panics with the same message.
+        is_first = not any(line.startswith("panic: ") for line in lines)
+        return is_first and text.removeprefix("panic: ") in lines[0]
+    if text.lstrip().startswith(("SUMMARY: ", "Caused by: ")) or (text[:1].isspace() and "panic: " in text):
+        return True
+    is_repeated = _ADDRESS.sub("", text) in (_ADDRESS.sub("", line) for line in lines)
+    is_fatal = any(_ALARMS[each].search(lines[0]) for each in ("assertion", "crash"))
+    return (
+        is_fatal and kind in ("assertion", "crash") and not has_frames and not is_repeated and len(lines) < 5
+    )
+
+
+_FIELDS = ("msg", "message", "log", "panic", "error", "err")
+_TRACES = ("stacktrace", "stack", "stack_trace", "exception", "exc_info", "traceback", "trace")
+
+
+def _fields(line: str) -> dict[str, Any]:
+    """Returns the fields of a line in JSON, or an empty dict."""
+    try:
+        return msgspec.json.decode(line[line.index('{"') :], type=dict[str, Any])
+    except (ValueError, RecursionError):
+        return {}
+
+
+def _is_fatal(line: str) -> bool:
+    """Whether a line in JSON has a level with which loggers end the program."""
+    fields = _fields(line)
+    # For PostgreSQL, FATAL ends only one session.
+    is_of_session = fields.get("error_severity") == "FATAL"
+    return str(fields.get("level")).lower() in ("panic", "dpanic", "fatal") and not is_of_session
+
+
+def _unwrapped(line: str) -> list[str]:
+    """Returns a line without its time and its prefix. A line in JSON may contain several lines.
+
+    >>> _unwrapped('db-1 | {"level": "panic", "msg": "no leader", "stacktrace": "main.f\\\\n\\\\tmain.go:3"}')
+    ['no leader', 'main.f', '\\tmain.go:3']
+    """
+    line = _COLOR.sub("", line).rstrip()
+    fields = _fields(line)
+    message = ": ".join(str(fields[name]).rstrip() for name in _FIELDS if fields.get(name))
+    if any(name in fields for name in _FIELDS):
+        text = "\n".join([message, *(fields[name] for name in _TRACES if isinstance(fields.get(name), str))])
+    else:
+        text = _bare(line)
+        text = text.replace("\\n", "\n").replace("\\t", "\t") if "\\n\\t" in text else text
+    return [part[:LINE_MAX] for part in text.split("\n")]
+
+
+def _bare(line: str) -> str:
+    for _ in range(2):  # the prefix may stand before or after the time
+        if (found := log_lines.moment(line)) and line.endswith(found[2]):
+            # Keep the indentation of frames.
+            indented = line[: len(line) - len(found[2])]
+            line = indented[len(indented.rstrip()) + 1 :] + found[2]
+        prefix = _PREFIX.match(line)
+        line = line[prefix.end() if prefix else 0 :]
+    return line
+
+
+def _told(text: str) -> str:
+    """Removes memory addresses, which differ from run to run, and cuts off long text."""
+    text = "".join(each for each in _ADDRESS.sub("0x…", text.rstrip()) if each.isprintable())
+    return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 1]}…"
+
+
+class _Location(msgspec.Struct):
+    function: str = ""
+    file: str = ""
+    begin_line: int = 0
+
+
+class _Assertion(msgspec.Struct):
+    hit: bool
+    assert_type: str
+    message: str = ""
+    condition: bool = False
+    must_hit: bool = True
+    location: _Location | None = None
+    details: Any = None
+
+
+class _Event(msgspec.Struct):
+    antithesis_assert: _Assertion
+
+
+def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict[str, bool]]:
+    """Reads the output of the Antithesis SDK. Each line has the earliest and the latest time at which it was written.
+
+    Returns the failed assertions, and says for each `sometimes` and `reachable` whether it happened.
+    """
+    failed: dict[tuple[str, int], Match] = {}
+    sometimes: dict[str, bool] = {}
+    for line, earliest_ns, latest_ns in lines:
+        try:
+            said = msgspec.json.decode(line, type=_Event).antithesis_assert
+        except (msgspec.MsgspecError, RecursionError):  # the SDK also writes other events
+            continue
+        is_reach = said.assert_type == "reachability"
+        if said.assert_type == "sometimes" or (is_reach and said.must_hit):
+            happened = said.hit and (said.condition or is_reach)
+            sometimes[said.message] = sometimes.get(said.message, False) or happened
+        elif said.must_hit and not is_reach:  # an `always` that is never reached has tested nothing
+            reached = f"a check of: {said.message}"
+            sometimes[reached] = sometimes.get(reached, False) or said.hit
+        if said.hit and (
+            not said.must_hit if is_reach else said.assert_type != "sometimes" and not said.condition
+        ):
+            at = said.location or _Location()
+            frame = stack_traces.Frame(at.function, at.file, str(at.begin_line))
+            details = f" {msgspec.json.encode(said.details).decode()}" if said.details else ""
+            text = _told(f"{'reached' if is_reach else 'not true'}: {said.message}{details}")
+            where, between_ns = _told(str(frame)) if at.file else "", (earliest_ns, latest_ns)
+            match = Match(0, "assertion", text, latest_ns, between_ns, where, _told(said.message))
+            failed.setdefault((said.message, latest_ns), match)
+    return [*failed.values()], sometimes

@@ -1,0 +1,185 @@
+"""Records the state of the cluster in the background, from the first operation until the system has recovered."""
+
+from functools import partial
+from typing import Any, cast
+
+import msgspec
+
+from sunder.checkers.health.properties import Calls, stopped
+from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.core.phases.load import Load
+from sunder.harness.core.session import Session, probes
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.cluster.connection import Unreadable
+from sunder.harness.core.properties import Violated
+from sunder.history.op import PROBE
+from sunder.workloads.connection import Definite, Indefinite
+
+OBSERVE_EVERY_NS = 499_999_999
+"""The time between two observations. It is not a round number, because scheduled faults often start at round times. If an
+observation and a fault had the same time, a replay could change their order.
+"""
+
+STATE_EVERY_OBSERVATIONS = 4
+"""Every fourth observation also records the state of all nodes and links."""
+
+PROPERTIES_NS_MAX = 10_000_000_000
+"""How long to wait after the recovery until every healthy node answers about every property."""
+
+SLIPS_APART_NS = 1_000_000_000
+"""The minimum time between two recorded exceptions of one property on one node."""
+
+
+def record_formation(session: Session) -> None:
+    """Records what showed before the run that the nodes had formed a cluster."""
+    if session.system.formation is not None:
+        session.recorder.observe("formation", msgspec.to_builtins(session.system.formation))
+
+
+async def record_formation_again(session: Session) -> None:
+    """Records whether the nodes still form a cluster. A node that is down already leaves its own obligation open."""
+    if session.system.formation is None or await session.world.absent():
+        return
+    if (formed := await session.system.formation_again()) is not None:
+        session.recorder.observe("formation", msgspec.to_builtins(formed))
+
+
+class Observation:
+    """Records each node's hints and digests, and the state of all nodes and links. Also reports the progress.
+
+    If `test.observes` is False, records only the user's own properties.
+    """
+
+    def __init__(self, session: Session, load: Load) -> None:
+        self._session = session
+        self._load = load
+        self._goes_on = True
+        self._tasks: list[Any] = []
+        self._watching: list[Any] = []
+        """The tasks that ask the nodes about the user's own properties."""
+        self._answers: dict[tuple[str, str], dict[str, Any]] = {}
+        """Maps each node and property to the latest value of each fact. An answer that is not a dict counts as one fact
+        with an empty name."""
+        self._calls: dict[str, dict[str, Calls]] = {node: {} for node in session.world.nodes}
+        """Says for each node and property how its evaluations went."""
+
+    def start(self) -> None:
+        session = self._session
+        if "properties" in session.system.guarantees():
+            self._watching = [
+                session.world.spawn(
+                    session.system.watch_properties(node, partial(self._record_call, node)),
+                    name=f"properties-{node}",
+                )
+                for node in session.world.nodes
+            ]
+        if session.test.observes:
+            self._tasks = [
+                session.world.spawn(self._observe(node), name=f"observe-{node}")
+                for node in session.inspector.probes
+            ]
+            session.world.spawn(self._observe_cluster(), name="watch")
+
+    async def stop(self, *, wait: bool = True) -> None:
+        """Stops the observations. By default, waits until those in progress have ended."""
+        absent = await self._await_properties() if wait and self._watching else {}
+        self._goes_on = False
+        for task in self._watching:
+            if task.done():
+                task.result()  # raises UsageError if the user's code is wrong
+            task.cancel()
+        for node, calls in self._calls.items() if self._watching else ():
+            said = msgspec.to_builtins(calls)
+            self._session.recorder.observe(
+                "evaluations", said, node=node, healthy=wait and node not in absent
+            )
+        for task in self._tasks if wait else ():
+            await task
+
+    async def _await_properties(self) -> dict[str, str]:
+        """Gives properties that still fail some time, because a node may have just returned. Returns the absent nodes."""
+        world = self._session.world
+        end_ns, absent = world.now_ns() + PROPERTIES_NS_MAX, await world.absent()
+        promised = self._session.system.guarantees()["properties"]
+        names = [*promised.get("always", ()), *promised.get("grows", ())]
+        healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
+        while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
+            await world.sleep(OBSERVE_EVERY_NS)
+        return absent
+
+    def _record_call(self, node: str, name: str, answer: Any) -> None:
+        """Counts a call of a property's method. `answer` is what it returned or raised."""
+        calls = self._calls[node].setdefault(name, Calls())
+        if isinstance(answer, Definite | Indefinite):
+            calls.errors += 1
+            calls.last, calls.error = "refused" if isinstance(answer, Definite) else "raised", str(answer)
+            now_ns = self._session.world.now_ns()
+            # Before its first answer, a method may fail only because the clients have not written anything yet.
+            is_due = not calls.slips or now_ns - calls.slips[-1][0] > SLIPS_APART_NS
+            if isinstance(answer, Unreadable) and calls.answers and is_due:
+                calls.slips.append((now_ns, str(answer)))
+        elif answer is None:
+            calls.last, calls.error = "refused", "it returned None"
+        else:
+            calls.answers += 1
+            calls.last, calls.error = "answered", ""
+            is_violated = isinstance(answer, Violated)
+            self._record_answer(
+                node, name, None if is_violated else answer, str(answer) if is_violated else None
+            )
+
+    def _record_answer(self, node: str, name: str, answer: Any, violation: str | None) -> None:
+        """Records a node's answer about a property, if the answer has changed. If it is a dict of facts, records only
+        the facts that have changed.
+        """
+        is_first = (node, name) not in self._answers
+        known = self._answers.setdefault((node, name), {})
+        facts = cast("dict[str, Any]", answer) if isinstance(answer, dict) else {"": (answer, violation)}
+        new = {fact: value for fact, value in facts.items() if fact not in known or known[fact] != value}
+        known |= new
+        if new or is_first:
+            said = new if isinstance(answer, dict) else answer
+            meta = {} if violation is None else {"violated": violation}
+            self._session.recorder.observe("property", said, name, node, **meta)
+
+    async def _observe(self, node: str) -> None:
+        """Records a node's hints and digests at regular intervals."""
+        session = self._session
+        # Use separate probes, because a probe can handle only one request at a time.
+        own = probes(session.system, session.world, PROBE)
+        inspector = Inspector(own, session.world, session.recorder)
+        turn = 0
+        while self._goes_on:
+            await session.world.sleep(OBSERVE_EVERY_NS)
+            turn += 1
+            await inspector.ask("hints", node)
+            # Without faults, replicas rarely differ, so read the digest only every second time.
+            if turn % 2 == 0 or session.recorder.phase != "safety" or session.test.settings.nemesis:
+                await inspector.ask("digest", node)
+
+    async def _observe_cluster(self) -> None:
+        """Records the state of all nodes and links, and reports the progress."""
+        session = self._session
+        # In the emulated machine, hardly anything but faults changes the state, and the nemesis already records the
+        # state before and after each fault.
+        regularly = session.test.settings.world != "vm"
+        turn = 0
+        while self._goes_on:
+            await session.world.sleep(OBSERVE_EVERY_NS)
+            turn += 1
+            if self._goes_on and regularly and turn % STATE_EVERY_OBSERVATIONS == 0:
+                await session.nemesis.record_state()
+            report_progress(session)
+            self._load.continue_with_next_seed()
+
+
+def report_progress(session: Session) -> None:
+    if session.progress is not None:
+        progress = Progress(
+            phase=session.recorder.phase,
+            seconds=session.world.now_ns() / 1e9,
+            total_seconds=session.test.settings.time_seconds,
+            faults=tuple(session.nemesis.standing),
+            **session.recorder.counts,
+        )
+        session.progress(progress)

@@ -1,0 +1,145 @@
+"""The third phase of a run: all faults have ended, and the system recovers and serves clients again."""
+
+from itertools import islice
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.phases.comparison import Comparison, final_keys
+from sunder.harness.core.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.session import Session
+from sunder.harness.common.errors import NodeProblem
+from sunder.history.cluster_state import EXITED
+from sunder.history.generator import sequence, skipped
+from sunder.history.op import Op
+from sunder.workloads.invoker import Client
+from sunder.workloads.pass_through import PassThrough
+
+RECOVERY_NS_MIN = 2_500_000_000
+"""The minimum time to wait for the recovery. Nodes without hints may still store new ones during this time."""
+
+LATE = "late-{}"
+"""The names of the clients that use a new key after the heal."""
+
+NEW_KEY = "{}-after-heal"
+"""The name of a key that is used only after the heal."""
+
+NEW_KEY_FIRST = 1_000_000_000
+"""The number of the first operation on the new key. It is so high that all written values are new."""
+
+NEW_KEY_OPERATIONS_MAX = 60
+RETRY_NS = 250_000_000
+
+
+async def recover(session: Session) -> str:
+    """Waits until all nodes serve clients and all replicas agree, or until the time for this is over.
+
+    Returns the new key that clients used after the heal. Returns "" if there is none.
+    """
+    if not session.system.compares_replicas:
+        return await _wait_for_nodes(session)
+    parts = [part for part in session.parts() if part.system.compares_replicas]
+    comparison = Comparison(session, [(part, key) for part in parts for key in final_keys(part)])
+    comparing = session.world.spawn(comparison.run(timed=True), name="comparison")
+    try:
+        new_key = await _wait_for_nodes(session)
+        comparison.nodes_are_back()
+        if new_key:  # its writes came after the heal, so they do not count for the convergence time
+            late = Comparison(session, [(session, new_key)])
+            late.nodes_are_back()
+            await late.run(timed=False)
+        await comparing
+    finally:
+        comparing.cancel()
+    return new_key
+
+
+async def _wait_for_nodes(session: Session) -> str:
+    """Waits until all nodes serve clients, no hints are left and, with anti-entropy, all digests are equal."""
+    test, world, system = session.test, session.world, session.system
+    new_key, began, in_a_row, formed = "", world.now_ns(), 0, False
+    uses_new_key = not (test.schedule and test.schedule.keys)
+    absent: dict[str, str] = {}
+    late: set[str] = set()
+    """The absent nodes that may still come back."""
+    if system.expected_exits and not session.inspector.probes:
+        # An operator starts a node that has exited as expected. The checker `crashes` decides whether it has.
+        exited = tuple(node for node, reason in (await world.absent()).items() if reason == EXITED)
+        await session.nemesis.start_again(exited)
+    # A node that has just been restarted may need longer than the time that the user allows for the recovery.
+    longest_ns = max(test.recovery_ns, world.restart_ns)
+    while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):
+        await world.sleep(OBSERVE_EVERY_NS)
+        absent = {} if session.inspector.probes else await world.absent()
+        late = {node for node, reason in absent.items() if reason != EXITED}
+        formed = await system.recovered()
+        if formed and uses_new_key and not new_key and not late:
+            new_key = await _use_new_key(session)
+        recovered = formed and not late and await session.inspector.hints_delivered()
+        has_limit = session.inspector.probes and test.settings.convergence_max_seconds
+        if recovered and (system.converges or has_limit):
+            recovered = await session.inspector.differing_ranges() == set()
+        in_a_row = in_a_row + 1 if recovered else 0
+        if in_a_row >= 2 and world.now_ns() - began >= RECOVERY_NS_MIN:
+            break
+        if len(absent) == len(world.nodes) and not late:
+            break  # no node can come back
+    if late and formed and uses_new_key and not new_key:
+        new_key = await _use_new_key(session)
+    if session.inspector.ranges:
+        session.recorder.observe("ranges", session.inspector.ranges)
+    if absent:
+        session.recorder.observe("absent", absent)
+    return new_key
+
+
+async def _use_new_key(session: Session) -> str:
+    """Continues the workload on a new key, until every kind of operation has succeeded once.
+
+    This shows that the system works again after the faults. Other keys remain unchanged, so the final reads see the
+    effects of the faults. Returns the new key, or "" if the workload cannot use one.
+    """
+    workload, world, recorder = session.test.workload, session.world, session.recorder
+    # An operation of this workload may use several keys, so one new key is not enough.
+    if isinstance(workload, PassThrough):
+        return ""
+    options = msgspec.structs.replace(session.test.load, keys=1)
+    # Values have to be unique, so continue with numbers that the clients cannot have reached.
+    generator = skipped(workload.generator(options), NEW_KEY_FIRST)
+    if generator is None:
+        return ""
+    new_key = ""
+    missing = {*workload.operations}
+    attempt = unanswered = 0
+    end_ns = world.now_ns() + max(session.test.recovery_ns, world.restart_ns)
+    client: Client | None = None
+    for ask in islice(sequence(generator, session.draw), NEW_KEY_OPERATIONS_MAX):
+        if not missing or not isinstance(ask.key, str) or world.now_ns() > end_ns:
+            break
+        node = world.nodes[attempt % len(world.nodes)]
+        # An operation without an answer may still take effect. So the next operation needs a new process.
+        process = LATE.format(unanswered + 1)
+        client = client or session.client(process, node, options)
+        new_key = NEW_KEY.format(ask.key)
+        op = Op(process, "invoke", ask.f, new_key, ask.value, node=node, meta=ask.meta)
+        invocation = recorder.invoke(client.prepare(op))
+        try:
+            done = await client.invoke(invocation, recorder)
+        except (NodeProblem, UsageError):
+            raise
+        except Exception as problem:  # a bug of the workload must not end the run before the final reads
+            error = f"{type(problem).__name__}: {problem} during {op.f!r} after the heal"
+            recorder.complete(invocation.completed("info", error=error, harness_error=True))
+            break
+        recorder.complete(done)
+        if done.type == "ok":
+            missing.discard(done.f)
+            continue
+        attempt += 1
+        unanswered += done.type == "info"
+        client.close()
+        client = None
+        await world.sleep(RETRY_NS)
+    if client is not None:
+        client.close()
+    return new_key

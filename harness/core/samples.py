@@ -1,0 +1,86 @@
+"""Samples the metrics of every node at a fixed interval during a run."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.world import Unsupported, World
+from sunder.history import limits
+from sunder.history.journal import UNDECODABLE
+
+FILE = "metrics.jsonl"
+PERIOD_NS = 500_000_000
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """One node's metrics at one time. `values` is None if the node did not answer."""
+
+    time: int
+    node: str
+    values: dict[str, float] | None
+    """The value of each series, by its name, such as `name{label="value"}`."""
+
+
+def parse_metrics(page: bytes) -> dict[str, float]:
+    """Reads a page in Prometheus' text format. Ignores NaN values.
+
+    >>> parse_metrics(b'# TYPE a gauge\\na{b="c d"} 2\\ne NaN\\nf_total 1.5e3\\n')
+    {'a{b="c d"}': 2.0, 'f_total': 1500.0}
+    """
+    values: dict[str, float] = {}
+    for line in page.decode().splitlines():
+        if line and line[0] != "#":
+            series, _, text = line.rpartition(" ")
+            value = float(text)
+            if value == value:  # noqa: PLR0124 # only NaN differs from itself
+                values[series] = value
+    return values
+
+
+async def collect(world: World, node: str, take: Callable[[Sample], None]) -> None:
+    """Samples the metrics of a node until the task is cancelled. Does nothing if the system has no metrics."""
+    due_ns = world.now_ns()
+    while True:
+        asked_ns = world.now_ns()
+        try:
+            page = await world.scrape(node)
+        except Unsupported:
+            return
+        take(Sample(asked_ns, node, None if page is None else parse_metrics(page)))
+        # If the answer was slow, skip the samples that were due in the meantime.
+        due_ns += PERIOD_NS * max(1, -(-(world.now_ns() - due_ns) // PERIOD_NS))
+        await world.sleep(due_ns - world.now_ns())
+
+
+class Writer:
+    """Writes each sample to a file immediately.
+
+    If the disk is full, drops all further samples without an error, because the verdict does not depend on them.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("ab", buffering=0)
+        self._full = False
+
+    def take(self, sample: Sample) -> None:
+        line = msgspec.json.encode(sample) + b"\n"
+        try:
+            self._full = self._full or self._file.write(line) != len(line)
+        except OSError:
+            self._full = True
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def read_samples(path: Path) -> list[Sample]:
+    """Returns the samples in a file. Ignores an incomplete last line. Raises UsageError if the file is damaged."""
+    complete, _, _ = limits.stored(path).rpartition(b"\n")
+    try:
+        return msgspec.json.Decoder(Sample).decode_lines(complete)
+    except UNDECODABLE as problem:
+        raise UsageError(
+            f"{path} is damaged ({problem}): use an undamaged copy, or delete the file"
+        ) from None

@@ -1,0 +1,109 @@
+"""Finds out which nodes a target such as `leader` or `primaries of k0` stands for."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from sunder.checkers.health.faults import UNAIMED
+from sunder.harness.databases.dynamo.probe import Probe
+from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.world import World
+from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.fault import Disruption, Fault, undo
+from sunder.nemeses.schedule import TimedFault
+from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolved
+
+LOOK_EVERY_NS = 250_000_000
+
+
+@dataclass(eq=False)
+class Targets:
+    """Finds the nodes that targets such as `leader` stand for at the time of a fault.
+
+    Asks the system regularly in advance, so that faults need not wait for an answer.
+    """
+
+    world: World
+    draw: Draw
+    probes: Sequence[Probe] = ()
+    planned: Collection[TimedFault] = ()
+    single: Mapping[str, Callable[[], str]] = field(default_factory=dict[str, Callable[[], str]])
+    """Maps the targets LEADER and LAST to functions. Each returns the node that its target means now, or "" if this
+    node is unknown."""
+
+    def __post_init__(self) -> None:
+        self._keys = sorted(
+            {key for each in self.planned for name in nodes_in(each.fault) if (key := key_of(name))}
+        )
+        self.homes: dict[str, tuple[str, ...]] = {}
+        """Maps each target such as `primaries of k0` to the key's home replicas, as a node last reported them."""
+        self._heals: dict[Fault, list[Fault]] = {}
+        """Maps each planned heal of a target to the heals that are really needed, the oldest first.
+
+        For example, a plan pauses `leader` and later resumes `leader`. If n2 was paused, the run must resume n2, even
+        if another node leads by then.
+        """
+        self._aimed = 0
+
+    def resolve(self, fault: Fault) -> tuple[Fault, str]:
+        """Replaces targets such as `leader` with nodes. Returns the new fault, and a description of the targets.
+
+        A heal gets the nodes of the fault that it heals. If the leader is unknown, the fault hits a random node. If the
+        home replicas of a key are unknown, the target stays as it is.
+        """
+        targets = sorted({name for name in nodes_in(fault) if is_late(name)})
+        if not targets:
+            return fault, ""
+        if not isinstance(fault, Disruption) and (due := self._heals.get(fault)):
+            return due.pop(0), ""
+        self._aimed += 1
+        aims: list[str] = []
+        nodes: dict[str, tuple[str, ...]] = {}
+        for target in targets:
+            if key_of(target):
+                if target in self.homes:
+                    nodes[target] = self.homes[target]
+                    aims.append(target)
+            else:
+                known = self.single[LEADER if group_of(target) else target]()
+                nodes |= self._chosen(target, known, nodes_in(fault))
+                aims.append(target if known else f"{target}, {UNAIMED}")
+        found = resolved(fault, nodes)
+        if isinstance(fault, Disruption) and isinstance(found, Disruption):
+            self._heals.setdefault(undo(fault), []).append(undo(found))
+        return found, ", ".join(aims)
+
+    def _chosen(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
+        """Maps a target, such as the leader, to the nodes that it means now.
+
+        `known` is the current leader or the last node that answered, depending on the target. It is "" if this node is
+        unknown. `named` contains the nodes and targets that the fault names.
+        """
+        mixed = shuffled(self.world.nodes, self.draw, "target", self._aimed)
+        unnamed = [node for node in mixed if node not in named]
+        node = known or [*unnamed, *mixed][0]
+        if group := group_of(target):
+            others = tuple(each for each in mixed if each != node)
+            if group[0] == "one":
+                others = tuple(each for each in others if each not in named) or others
+            sizes = {"majority": len(mixed) // 2 + 1, "minority": max(1, (len(mixed) - 1) // 2), "one": 1}
+            chosen = (node, *others) if group[1] == "with" else others
+            return {target: chosen[: sizes[group[0]]]}
+        # If the fault names both the target and this node, hit another node in place of the named one. Otherwise, the
+        # fault would hit fewer nodes than planned.
+        return {target: (node,), **({node: (unnamed[0],)} if node in named and unnamed else {})}
+
+    async def look(self) -> None:
+        """Asks one node after another for the targets of the planned faults, until a node answers."""
+        for probe in self.probes if self._keys else ():
+            try:
+                homes = await probe.homes(self._keys)
+            except (Refused, Silence):
+                continue
+            self.homes = {primaries_of(key): tuple(nodes) for key, nodes in homes.items()}
+            return
+
+    async def watch(self) -> None:
+        """Calls `look` at regular intervals, until this task is cancelled."""
+        while self._keys:
+            await self.world.sleep(LOOK_EVERY_NS)
+            await self.look()

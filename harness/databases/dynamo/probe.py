@@ -1,0 +1,72 @@
+"""Reads the state of individual nodes of the built-in store."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from sunder.harness.core import transport as http
+from sunder.harness.core.transport import Silence, Transport
+from sunder.workloads.body import id_of
+
+BUCKET = "b"
+PROBE_TIMEOUT_NS = 1_000_000_000
+
+
+@dataclass(eq=False)
+class Probe:
+    """Reads the state of one node, without causing repairs.
+
+    The methods raise Silence or Refused if the node does not answer.
+    """
+
+    transport: Transport
+    node: str
+
+    async def _page(self, path: str) -> Any:
+        return msgspec.json.decode(await self._bytes(path))
+
+    async def _bytes(self, path: str) -> bytes:
+        response = await self.transport.request(http.request("GET", path, self.node), PROBE_TIMEOUT_NS)
+        status, _, body = http.parts(response)
+        if status != 200:
+            raise Silence(f"{path}: status {status}")
+        return body
+
+    async def replica(self) -> tuple[dict[str, list[int | str]], list[str]]:
+        """Returns the ids of the values of each key, and a list of the keys that have a tombstone."""
+        held: dict[str, Any] = await self._page(f"/admin/replica/{BUCKET}")
+        ids = {key: _ids(record["values"]) for key, record in sorted(held.items())}
+        return ids, [key for key, record in sorted(held.items()) if record["tombstones"]]
+
+    async def hints(self) -> list[list[Any]]:
+        """Returns the hints on the node's disk, each as [target node, key, ids of the values]."""
+        hints: list[dict[str, Any]] = await self._page("/admin/hints")
+        return [[h["target"], h["key"].removeprefix(f"{BUCKET}/"), _ids(h["values"])] for h in hints]
+
+    async def digest(self) -> dict[str, str]:
+        """Returns a digest of the node's data for each token range."""
+        return await self._page("/admin/digest")
+
+    async def exchanged(self) -> int:
+        """Returns the number of keys that the node has sent for anti-entropy since it started."""
+        return (await self._page("/admin/anti-entropy"))["keys_sent"]
+
+    async def ranges(self) -> dict[str, list[str]]:
+        """Returns the home replicas of each token range, according to this node."""
+        return (await self._page("/admin/ring"))["ranges"]
+
+    async def homes(self, keys: list[str]) -> dict[str, list[str]]:
+        """Returns the home replicas of each key, according to this node."""
+        return {
+            key: (await self._page(f"/admin/preference-list/{BUCKET}/{quote(key, safe='')}"))["homes"]
+            for key in keys
+        }
+
+
+def _ids(values: list[str]) -> list[int | str]:
+    return [id_of(b64decode(value)) for value in values]

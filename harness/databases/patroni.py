@@ -1,0 +1,99 @@
+"""PostgreSQL with Patroni, which replaces a failed primary; serializable with synchronous replication."""
+
+import psycopg
+from psycopg.errors import DeadlockDetected, FeatureNotSupported, SerializationFailure
+
+import sunder
+from sunder.harness.databases import etcd
+
+SETTINGS = """
+scope: sunder
+name: {node.name}
+restapi: {{listen: 0.0.0.0:8008, connect_address: {node.address}:8008}}
+etcd3: {{host: {node.address}:2379}}
+bootstrap:
+  dcs:
+    synchronous_mode: {synchronous_mode}
+    ttl: 20
+    loop_wait: 2
+    retry_timeout: 5
+    postgresql: {{use_pg_rewind: true}}  # else a replaced primary could not come back
+  initdb: [data-checksums, encoding: UTF8]
+postgresql:
+  listen: 0.0.0.0:{node.port}
+  connect_address: {node.address}:{node.port}
+  data_dir: {data}/postgres
+  pgpass: /tmp/pgpass
+  pg_hba: [host all all 0.0.0.0/0 trust, host replication all 0.0.0.0/0 trust, local all all trust]
+  authentication: {{superuser: {{username: postgres}}, replication: {{username: postgres}}}}
+  parameters: {{unix_socket_directories: /tmp, shared_buffers: 32MB}}
+"""
+
+
+class Patroni(sunder.System):
+    packages = ("postgresql", "patroni", "etcd-server", "python3-etcd")
+    port = 5432
+    excluded_faults = {
+        "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail"
+    }
+    last_read_seconds = 60.0
+    nemesis_interval_seconds = 30.0  # Patroni replaces a dead primary after 20 s
+    promises = {"append": "serializable"}
+    synchronous_mode = sunder.option("each commit waits for a replica", True)
+
+    def command(self, node, nodes):
+        coordinator = etcd.Etcd(self.settings)
+        coordinator.joins = self.joins
+        return f"""{coordinator.command(node._replace(port=etcd.Etcd.port), nodes)} &
+            chown postgres {self.data}
+            PATH=$PATH:$(echo /usr/lib/postgresql/*/bin) exec setpriv --reuid postgres --clear-groups patroni patroni.yaml"""
+
+    def files(self, node, nodes):
+        chosen = {"data": self.data, "synchronous_mode": str(self.synchronous_mode).lower()}
+        return {"patroni.yaml": SETTINGS.format(node=node, **chosen)}
+
+    def leave(self, cluster, node):
+        cluster.stop(node)
+        etcd.remove(coordinator(cluster), node)
+
+    def join(self, cluster, node):
+        etcd.add(coordinator(cluster), node)
+
+    def members(self, cluster):
+        return [each.get("name") for each in etcd.members(coordinator(cluster))]
+
+    def set_up(self, cluster):
+        cluster.connect().db.execute("CREATE TABLE IF NOT EXISTS lists (k text PRIMARY KEY, v text NOT NULL)")
+
+
+def coordinator(cluster):
+    """Returns a client of the etcd cluster that runs on the same nodes and coordinates Patroni."""
+    client = etcd.Client()
+    client.open(cluster.members[0]._replace(port=etcd.Etcd.port))
+    return client
+
+
+class Client(sunder.Client):
+    # Replicas refuse serializable transactions with FeatureNotSupported.
+    definite = (SerializationFailure, DeadlockDetected, FeatureNotSupported)
+    follow_leader = "all"  # connect to the primary, like libpq with target_session_attrs=read-write
+
+    def open(self, node):
+        self.db = psycopg.connect(host=node.address, port=node.port, user="postgres", autocommit=True)
+        self.db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+
+    def leader(self):
+        return not self.db.execute("SELECT pg_is_in_recovery()").fetchone()[0]
+
+    def txn(self, steps):
+        with self.db.transaction():
+            return [[f, key, getattr(self, f)(key, value)] for f, key, value in steps]
+
+    def append(self, key, value):
+        change = "ON CONFLICT (k) DO UPDATE SET v = lists.v || ',' || excluded.v"
+        self.db.execute(f"INSERT INTO lists VALUES (%s, %s) {change}", (key, str(value)))
+        return value
+
+    def r(self, key, _):
+        row = self.db.execute("SELECT v FROM lists WHERE k = %s", (key,)).fetchone()
+        return row[0].split(",") if row else []

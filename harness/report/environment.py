@@ -1,0 +1,96 @@
+"""Describes the environment of a run, such as the versions and the machine."""
+
+import contextlib
+import hashlib
+import os
+import platform
+import subprocess
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from typing import Any
+
+import msgspec
+
+from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
+from sunder.harness.config import plugins
+
+PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
+
+
+class Build(msgspec.Struct, frozen=True):
+    """The version of this program. Equal builds give the same results in the simulator.
+
+    `source` is a hash of all modules, so it also shows uncommitted changes.
+    """
+
+    version: str
+    source: str
+    python: str
+    plugins: dict[str, str]
+
+    def __str__(self) -> str:
+        parts = [f"sunder {self.version}", f"source {self.source}", f"Python {self.python}"]
+        parts += [f"plugin {name} {digest[:8]}".strip() for name, digest in self.plugins.items()]
+        return ", ".join(parts)
+
+
+@cache
+def build() -> Build:
+    """Returns the version of this program, and a hash of its source code."""
+    source = hashlib.sha256()
+    for part in PARTS:
+        for path in sorted((top() / part).rglob("*.py")):
+            source.update(str(path.relative_to(top())).encode() + b"\0" + path.read_bytes() + b"\0")
+    return Build(
+        version=versions().get("sunder-db", "unknown"),
+        source=source.hexdigest()[:8],
+        python=".".join(platform.python_version_tuple()[:2]),
+        plugins=plugins.described(),
+    )
+
+
+def describe() -> dict[str, Any]:
+    """Returns the environment as JSON values. Histories leave it out, so that equal seeds give equal histories."""
+    variant = current()
+    return {
+        "python": platform.python_version(),
+        "implementation": platform.python_implementation(),
+        "platform": platform.platform(),
+        "processors": os.cpu_count(),
+        "hash_seed": os.environ.get("PYTHONHASHSEED", "random"),
+        "versions": versions(),
+        "revision": revision(),
+        "mutant": {"name": variant.mutant, "digest": variant.digest} if variant else None,
+        "plugins": plugins.described(),
+    }
+
+
+def versions() -> dict[str, str]:
+    found: dict[str, str] = {}
+    for package in PACKAGES:
+        with contextlib.suppress(PackageNotFoundError):
+            found[package] = version(package)
+    return found
+
+
+def revision() -> str | None:
+    """Returns the commit of this checkout, with `-dirty` if files have changed.
+
+    Outside a checkout, returns the version of the installed package, such as `0.1.0`, if there is one.
+    """
+    if (top() / REVISION).is_file():
+        return (top() / REVISION).read_text() or None
+    if not (top() / ".git").exists():
+        return versions().get("sunder-db")
+    try:
+        done = subprocess.run(
+            ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*"],
+            cwd=top(),
+            capture_output=True,
+            text=True,
+            timeout=10,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    return done.stdout.strip() or None

@@ -1,0 +1,86 @@
+"""Repeats a run with other seeds, to see what else could have happened.
+
+* A variant has the same operations and faults, but messages have other delays.
+* A branch is the same run up to some time. From then on, another seed decides everything, including the operations and
+  faults. A bug often needs several rare events. A branch that begins after one of these events needs to reach only the
+  remaining ones.
+"""
+
+import re
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.config.settings import REPEATABLE, SEED_MAX, Settings
+from sunder.harness.core.outcome import Outcome
+from sunder.nemeses.schedule import Schedule
+
+FOREVER = 1e9
+"""A time in seconds that no run reaches."""
+
+
+def variant(schedule: Schedule, world: str, number: int) -> Schedule:
+    """Returns the schedule for the attempt with this number. The first attempt (0) repeats the run exactly.
+
+    Only attempts in the simulator get different seeds, because the delays of messages depend on the seed only there.
+    """
+    seed = (schedule.seed + number) % (SEED_MAX + 1)
+    return msgspec.structs.replace(schedule, seed=seed) if world == "sim" else schedule
+
+
+def branch(settings: Settings, seconds: float, seed: int) -> Settings:
+    """Returns the settings of a run that is the same up to this time, and then continues with another seed."""
+    earlier = [part for part in settings.reseed or () if part[0] < seconds]
+    return msgspec.structs.replace(settings, reseed=(*earlier, (seconds, seed)))
+
+
+def seeds(
+    settings: Settings, schedule: Schedule | None = None, stop_seconds: float = FOREVER
+) -> Iterator[tuple[int | None, float]]:
+    """Yields the seeds of a run up to `stop_seconds`, each with the time in seconds at which the next one replaces it.
+
+    A schedule already contains the operations of all seeds, so its replay has only one seed.
+    """
+    seed = settings.seed
+    for seconds, later in (settings.reseed or ()) if schedule is None else ():
+        if seconds < stop_seconds:
+            yield seed, seconds
+            seed = later
+    yield seed, stop_seconds
+
+
+class RareMoments:
+    """Looks for rare moments in valid runs. A rare moment is a client operation that got an error which no earlier run
+    has shown. Tries branches that begin at the first rare moment of a run.
+    """
+
+    def __init__(self) -> None:
+        self._known: set[tuple[str, str, str]] = set()
+
+    def failing_branch(
+        self, settings: Settings, outcome: Outcome, count: int, execute: Callable[[Settings], Outcome]
+    ) -> tuple[Settings, Outcome] | None:
+        """Runs up to `count` branches of a run. Returns the first one that is invalid, with its settings.
+
+        Returns None if no branch is invalid, if the run itself is not valid or shows no new error, or if its world
+        cannot repeat it.
+        """
+        if not count or outcome.verdict is not Valid.VALID or settings.world not in REPEATABLE:
+            return None
+        new: list[float] = []
+        for operation in outcome.history.client:
+            done = operation.complete
+            if done is None or not done.error:
+                continue
+            kind = settings.system, operation.f, re.sub(r"\d+", "0", str(done.error))
+            seconds = done.time / 1e9
+            if kind not in self._known and 0 < seconds < settings.time_seconds:
+                new.append(seconds)
+            self._known.add(kind)
+        for seed in range(1, count + 1) if new else ():
+            other = branch(settings, min(new), seed)
+            found = execute(other)
+            if found.verdict is Valid.INVALID:
+                return other, found
+        return None

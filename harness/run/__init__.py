@@ -1,1 +1,0 @@
-"""Runs one test, from its settings to the verdict."""

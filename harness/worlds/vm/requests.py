@@ -1,0 +1,184 @@
+"""Runs tests in the emulated machine. Sends a request to sunder in the machine (run/guest.py), and reads its answer."""
+
+import os
+import zlib
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.config.settings import Settings
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common import screen
+from sunder.harness.config import own_files, plugins
+from sunder.harness.reproduce import reseeding
+from sunder.harness.core.plan import node_names
+from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.test import Test
+from sunder.harness.core import database as custom
+from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.systems.system import System
+from sunder.harness.worlds.containers.compose import Project, Service
+from sunder.harness.worlds.nodes.provider import pack
+from sunder.harness.worlds.vm import images, saved
+from sunder.harness.worlds.vm.build import Content
+from sunder.nemeses import schedule as schedules
+
+HOME = "/root"
+"""The folder in the machine that corresponds to the user's current folder. sunder runs there."""
+
+
+class Start(msgspec.Struct, frozen=True, kw_only=True):
+    """How to start the nodes."""
+
+    settings: Settings
+    plugins: list[str]
+    """The paths of the user's plugins in the machine."""
+    archives: list[bytes]
+    """Compressed archives with the user's files."""
+    image: str = ""
+    """The name of the database's image in the machine, or empty if the database has no image of its own."""
+    project: Project | None = None
+    """The content of the compose file, if the database has one."""
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """A test to run."""
+
+    settings: Settings
+    schedule: bytes = b""
+    """The schedule to replay. Empty for a new run."""
+    lean: bool = False
+    until_seconds: float = reseeding.FOREVER
+    """The time within the run at which the machine pauses and reads a `Continuation`."""
+
+
+class Continuation(msgspec.Struct, frozen=True, kw_only=True):
+    """How a run continues after a pause."""
+
+    seed: int | None
+    """This seed decides all later operations and faults. If it is None, the nodes are stopped and a shell is opened."""
+    until_seconds: float = reseeding.FOREVER
+    """The time of the next pause."""
+
+
+Answer = Recorded | str
+"""The answer of the emulated machine: the recorded run, or an error message."""
+
+
+def record_in_emulated_machine(
+    test: Test, folder: Path | None, progress: Callable[[Progress], None] | None
+) -> Recorded:
+    """Runs a test. If `folder` has a recording of the machine, replays it. Otherwise, saves a new recording there.
+
+    Raises UsageError for a mistake in the settings, and MachineProblem if the machine does not work.
+    """
+
+    def tell(part: bytes) -> None:
+        complete = [line for line in part.splitlines() if line[:1] + line[-1:] == b"{}"]
+        if progress is not None and complete:
+            # The compressed answer may contain bytes that only look like a progress report. Ignore them.
+            with suppress(msgspec.DecodeError):
+                progress(msgspec.json.decode(complete[-1], type=Progress))
+
+    requests = _requests(test.settings, test.schedule, lean=test.lean)
+    packed = saved.answer(*_prepared(test.settings), requests, tell, screen.note, folder)
+    answer: Answer = msgspec.msgpack.decode(zlib.decompress(packed), type=Answer)
+    if isinstance(answer, str):
+        raise UsageError(answer)
+    return answer
+
+
+def shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds: float) -> None:
+    """Repeats a run up to this time, and opens a shell in the machine."""
+    shell = msgspec.msgpack.encode(Continuation(seed=None))
+    requests = [*_requests(settings, schedule, until_seconds), shell]
+    saved.shell(*_prepared(settings), requests, screen.note)
+
+
+def prepare(settings: Settings, until_seconds: float) -> None:
+    """Saves the state of the machine at this time of a run, so that all branches can start from it."""
+    saved.prepared(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
+
+
+def _prepared(settings: Settings) -> tuple[Content, bytes]:
+    """Returns what the machine must contain, and a description of how to start the nodes.
+
+    The description leaves out settings that affect only the test itself.
+    """
+    names = [Path(name) for name in plugins.words()[1::2]]
+    if other := next((name for name in names if name.suffix != ".py"), None):
+        raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
+    system = SYSTEMS[settings.system](settings)
+    own = {*plugins.files(), *(_read_by(system, settings, names) if names else ())}
+    image, project, ids, mounted = "", None, {}, {}
+    if isinstance(system, custom.System) and system.is_foreign:
+        project = system.project()
+        if project.services:
+            project, ids, mounted = images.find_images(project)
+        else:
+            alone, ids, _ = images.find_images(Project(services={"": Service(name="", image=system.image)}))
+            image, project = alone.services[""].image, None
+    if isinstance(system, custom.System):
+        mounted |= {
+            name if Path(name).is_absolute() else _place(Path(name)): Path(name)
+            for name in system.release_folders
+        }
+    content = Content(
+        (*system.packages, *system.tools), settings.system, tuple(ids.items()), plugins.requirements()
+    )
+    decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency", "keys")
+    chosen = Settings(
+        nemesis=tuple(sorted(settings.families)), **{name: getattr(settings, name) for name in decisive}
+    )
+    start = Start(
+        settings=chosen,
+        plugins=[_place(name) for name in names],
+        archives=[
+            pack({_place(file): file for file in sorted(own)}, dated=False),
+            pack(mounted, dated=False, owned=True),
+        ],
+        image=image,
+        project=project,
+    )
+    return content, msgspec.msgpack.encode(start, enc_hook=str)
+
+
+def _place(file: Path) -> str:
+    """Returns the path in the machine for a file of the user. Relative paths stay the same."""
+    return os.path.normpath(f"{HOME}/{os.path.relpath(file)}")
+
+
+def _read_by(system: System, settings: Settings, plugins: list[Path]) -> set[Path]:
+    """Returns the user's files that the system reads when it describes its nodes.
+
+    Leaves out files that are neither in the current folder nor in the folder of a plugin.
+    """
+    names = node_names(settings)
+    opened: set[Path] = set()
+    with own_files.watched(opened):
+        for name in names:
+            system.program(name, dict.fromkeys(names, "127.0.0.1"))
+    return {*own_files.named(opened, plugins)}
+
+
+def _requests(
+    settings: Settings,
+    schedule: schedules.Schedule | None,
+    stop_seconds: float = reseeding.FOREVER,
+    *,
+    lean: bool = False,
+) -> list[bytes]:
+    """Returns the request for the run, and one more for each further seed."""
+    # Leave out settings that cannot change the history, because a longer request would change the machine's timing.
+    sent = msgspec.structs.replace(settings, runs=Settings().runs, checkers=None, reseed=None)
+    content = (
+        schedules.encode_schedule(msgspec.structs.replace(schedule, config={}))
+        if schedule is not None
+        else b""
+    )
+    (_, until_seconds), *later = reseeding.seeds(settings, schedule, stop_seconds)
+    first = Request(settings=sent, schedule=content, lean=lean, until_seconds=until_seconds)
+    continuations = (Continuation(seed=seed, until_seconds=until) for seed, until in later)
+    return [msgspec.msgpack.encode(each) for each in (first, *continuations)]
