@@ -99,7 +99,11 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     version: int = VERSION
     name: str = "run"
     world: str = "sim"
+    simulated: bool | None = None
+    """Whether the nodes ran in simulated time. Then all times are exact, and clocks differ only by faults."""
     system: str = BUILT_IN
+    has_quorums: bool | None = None
+    """Whether each key has its own replicas, and each final read has asked all of them."""
     workload: str = ""
     seed: int = 0
     nodes: tuple[str, ...] = ()
@@ -117,3 +121,10 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The obligations that the user has waived, with the reasons."""
     checkers: tuple[str, ...] = ()
     """The checkers that the user has named. If there are any, no other checker measures anything."""
+
+    def __post_init__(self) -> None:
+        # A header that was written by hand may name only the world and the database.
+        if self.simulated is None:
+            msgspec.structs.force_setattr(self, "simulated", self.world == "sim")
+        if self.has_quorums is None:
+            msgspec.structs.force_setattr(self, "has_quorums", self.system == BUILT_IN)

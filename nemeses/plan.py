@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from sunder.nemeses import client, disk, membership, nemesis, partition, series
+from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, shuffled
 from sunder.nemeses.fault import (
@@ -25,7 +25,6 @@ from sunder.nemeses.fault import (
     SettleRing,
     undo,
 )
-from sunder.nemeses.nemesis import NEMESES
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolved
 
@@ -94,11 +93,10 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
-        hit = set(nemesis.families((family,)))
         found = (*self.nodes, *self.spares)
-        if self.destructible is not None and hit & set(DESTRUCTIVE):
+        if self.destructible is not None and family in DESTRUCTIVE:
             found = self.destructible(part)
-        only_links = all(FAMILY[each].affects == "links" for each in hit)
+        only_links = FAMILY[family].affects == "links"
         return found if only_links else tuple(node for node in found if node not in self.protected)
 
 
@@ -207,9 +205,8 @@ class _Strikes:
         All families that affect processes and disks share one lock. Every other family has its own lock. While a node of
         a small cluster is away, the others would have no majority if another node failed too.
         """
-        locks = {_lock(family) for family in nemesis.families((name,))}
         is_small = name == "membership" and self._scope.rejoins and len(self._scope.nodes) < SMALL
-        return locks | ({"partition", "processes"} if is_small else set())
+        return {_lock(name)} | ({"partition", "processes"} if is_small else set())
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Returns random faults for one strike, in the order of their times."""
@@ -227,8 +224,6 @@ class _Strikes:
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
-        if name in NEMESES:
-            return sorted(NEMESES[name].steps(nodes, hold_ns, draw, number), key=lambda each: each.time)
         if (self._varied or name != "kill") and (
             several := series.random_series(name, nodes, hold_ns, draw, number)
         ):

@@ -1,14 +1,20 @@
-"""The values that workloads store: JSON that starts with the unique id of the write, so that each value can be traced."""
+"""The values that workloads store. Each of them has the unique id of its write, so that it can be traced.
 
+A register stores only this id. Sets and carts store JSON text that starts with it.
+"""
+
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 from zlib import crc32
 
 import msgspec
 
+from sunder.workloads.connection import Value
+
 
 class Body(msgspec.Struct, frozen=True):
-    """The base of all stored values. It contains only the id of the write."""
+    """The base of all values that are stored as JSON. It contains only the id of the write."""
 
     id: int
 
@@ -20,43 +26,54 @@ class Elements(Body, frozen=True):
 
 
 RAW_BYTES_MAX = 80
-"""How much of a malformed body the history keeps."""
+"""How much of a malformed value the history keeps."""
 
-encode = msgspec.json.Encoder().encode
+_encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Body).decode
 
 T = TypeVar("T", bound=Body)
 
 
-def readable(bodies: tuple[bytes, ...], kind: type[T]) -> list[T]:
-    """Decodes bodies. Skips malformed ones."""
+def encode(body: Body) -> str:
+    return _encode(body).decode()
+
+
+def readable(values: Iterable[Value], kind: type[T]) -> list[T]:
+    """Decodes values. Skips malformed ones."""
     found: list[T] = []
-    for body in bodies:
-        with suppress(msgspec.DecodeError):
-            found.append(msgspec.json.decode(body, type=kind))
+    for value in values:
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            found.append(msgspec.json.decode(_as_bytes(value), type=kind))
     return found
 
 
-def id_of(body: bytes) -> int | str:
-    """Returns the id in a stored body, or the quoted body if it is malformed. Checkers notice this, because the id of each
+def id_of(value: Value | bytes) -> int | str:
+    """Returns the id of a value, or the quoted value if it is malformed. Checkers notice this, because the id of each
     write is a number."""
+    if isinstance(value, int):
+        return value
     try:
-        return _decode(body).id
+        return _decode(_as_bytes(value)).id
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return quoted(body)
+        return quoted(value)
 
 
-def quoted(body: bytes) -> str:
-    r"""Returns the first bytes of a body in quotes, with escapes for all that are not printable ASCII.
+def quoted(value: Value | bytes) -> str:
+    r"""Returns the first bytes of a value in quotes, with escapes for all that are not printable ASCII.
 
     >>> print(quoted(b"caf\xe9\n"))
     'caf\xe9\n'
     """
+    raw = _as_bytes(value)
     # The checksum keeps long answers apart that begin with the same bytes.
-    rest = f"... ({len(body):,} bytes, CRC {crc32(body):08x})" if len(body) > RAW_BYTES_MAX else ""
-    return repr(body[:RAW_BYTES_MAX]).removeprefix("b") + rest
+    rest = f"... ({len(raw):,} bytes, CRC {crc32(raw):08x})" if len(raw) > RAW_BYTES_MAX else ""
+    return repr(raw[:RAW_BYTES_MAX]).removeprefix("b") + rest
 
 
-def ids(bodies: tuple[bytes, ...]) -> list[Any]:
-    """The ids of stored bodies, in order."""
-    return [id_of(b) for b in bodies]
+def ids(values: Iterable[Value]) -> list[Any]:
+    """The ids of stored values, in order."""
+    return [id_of(value) for value in values]
+
+
+def _as_bytes(value: Value | bytes) -> bytes:
+    return value if isinstance(value, bytes) else str(value).encode("utf-8", "surrogateescape")

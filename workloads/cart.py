@@ -9,7 +9,7 @@ from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
 from sunder.workloads.pass_through import workload
-from sunder.workloads.requests import Read, StoreClient, StoreWorkload
+from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
 
@@ -35,7 +35,7 @@ def carts(options: Options) -> list[str]:
     return [f"cart{i}" for i in range(max(1, options.keys // 2))]
 
 
-class _Client(StoreClient):
+class _Invoker(StoreInvoker):
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
         cart = merge(read)
         added, removed = cart.added, cart.removed
@@ -60,7 +60,7 @@ class _Client(StoreClient):
     values={"add": int, "remove": int, "read": None},
     final_f="read",
     named=carts,
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def cart(ctx: Context, i: int, options: Options) -> Ask:
     """Shopping carts. Clients add and remove items, and merge siblings like an OR-Set.

@@ -1,5 +1,6 @@
 """The requests that clients can send to a system under test, and the two kinds of errors."""
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -19,15 +20,21 @@ class Indefinite(Exception):
     """
 
 
-class Siblings(msgspec.Struct, frozen=True):
-    """The result of a read, or of a write that returns values. It has all current values of the key, and their context.
+Value = int | str
+"""What workloads store: the unique number of a write, or text that starts with this number (body.py)."""
 
-    `values` are the stored bodies in the server's order. Clients only pass `context` back to the system. `tombstone`
-    means that the key also has a deleted version. `truncated` means that the key's vector clock has lost entries.
+
+class Siblings(msgspec.Struct, frozen=True):
+    """All current values of a key. `read` returns this if the database keeps concurrent values, as Dynamo and Riak do.
+
+    `tombstone` means that the key also has a deleted version. `truncated` means that its vector clock has lost entries.
     """
 
-    values: tuple[bytes, ...] = ()
+    values: Sequence[Value] = ()
+    """The values, in any order. Leave out tombstones."""
     context: Any = None
+    """Whatever the database needs to replace exactly these values, such as a vector clock. The client's next `write` or
+    `delete` of the key gets it."""
     tombstone: bool = False
     truncated: bool = False
     shown: bool = True
@@ -47,7 +54,7 @@ class Connection(Protocol):
     async def put(
         self,
         key: str,
-        body: bytes,
+        value: Value,
         *,
         context: str | None = None,
         w: int | None = None,

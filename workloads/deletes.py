@@ -6,20 +6,20 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.pass_through import workload
-from sunder.workloads.requests import ContextClient, Read, StoreClient, StoreWorkload
+from sunder.workloads.requests import ContextInvoker, Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
 TTL_SECONDS_MAX = 3
 
 
-class _Client(ContextClient):
+class _Invoker(ContextInvoker):
     """Removes a key by reading it first and then deleting what it read."""
 
     def prepare(self, op: Op) -> Op:
-        return StoreClient.prepare(self, op) if op.f == "remove" else super().prepare(op)
+        return StoreInvoker.prepare(self, op) if op.f == "remove" else super().prepare(op)
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
-        return await (StoreClient if op.f == "remove" else ContextClient).invoke(self, op, recorder)
+        return await (StoreInvoker if op.f == "remove" else ContextInvoker).invoke(self, op, recorder)
 
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
         if not read.ids:
@@ -32,7 +32,7 @@ class _Client(ContextClient):
     checkers=("lost_writes", "resurrection", "siblings", "convergence", "availability", "logs"),
     values={"put": int, "remove": int, "get": None},
     final_f="get",
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def deletes(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys, deleted as often as written; one put in four expires. Finds deleted values that come back.

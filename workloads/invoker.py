@@ -1,4 +1,4 @@
-"""The interface of a workload's clients. A client performs one operation at a time and returns its completion."""
+"""An invoker turns one operation of a workload into requests of a client, and their answers into a completion."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -7,10 +7,10 @@ from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 
 
-class Client(Protocol):
+class Invoker(Protocol):
     """Serves one process, one operation at a time. It is closed when the process retires or the run ends.
 
-    Clients must not use asyncio, and must not await anything except the connection. If `invoke` is cancelled, it must end.
+    Invokers must not use asyncio, and must not await anything except the connection. If `invoke` is cancelled, it must end.
     """
 
     def prepare(self, op: Op) -> Op:
@@ -24,7 +24,7 @@ class Client(Protocol):
         """Performs the operation. Returns `op.completed("ok" | "fail" | "info", ...)` for the same process and `f`.
 
         An exception is treated as a bug of the harness: the operation becomes `info`, and the run reports it. If an
-        operation consists of several requests, the client records each request with `recorder.invoke` and
+        operation consists of several requests, the invoker records each request with `recorder.invoke` and
         `recorder.complete`, with the same process as the operation.
         """
         ...
@@ -34,5 +34,5 @@ class Client(Protocol):
         ...
 
 
-Clients = Callable[[int, str], Client]
-"""Creates the client for a process and a node. It must not do any I/O: connections open at their first use."""
+Invokers = Callable[[int, str], Invoker]
+"""Creates the invoker for a process and a node. It must not do any I/O: connections open at their first use."""

@@ -7,7 +7,7 @@ import msgspec
 from sunder.history.generator import Ask, Context
 from sunder.history.op import HOLD, Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.pass_through import PassThroughClient, workload
+from sunder.workloads.pass_through import PassThroughInvoker, workload
 from sunder.workloads.workload import Options
 
 LOCKS = 3
@@ -16,7 +16,7 @@ OPERATIONS_PER_LOCK = 200
 forever."""
 
 
-class _Client(PassThroughClient):
+class _Invoker(PassThroughInvoker):
     """Holds at most one lock at a time.
 
     `acquire` returns a fencing token. `release` sends this token back.
@@ -50,7 +50,7 @@ class _Client(PassThroughClient):
     final_f="read",
     reads=frozenset({"read"}),
     named=lambda options: [f"lock{i}" for i in range(LOCKS)],
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def lock(ctx: Context, i: int, options: Options) -> Ask:
     """Clients acquire and release locks. Finds locks that two clients hold at once.

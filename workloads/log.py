@@ -4,13 +4,13 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Operations
-from sunder.workloads.pass_through import PassThrough, PassThroughClient, numbered, workload
+from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, numbered, workload
 from sunder.workloads.workload import Options
 
 partitions = numbered("partition")
 
 
-class _Client(PassThroughClient):
+class _Invoker(PassThroughInvoker):
     """A consumer. It remembers how far it has read each of its partitions."""
 
     def __init__(self, connection: Operations, workload: PassThrough, options: Options) -> None:
@@ -35,7 +35,7 @@ class _Client(PassThroughClient):
     final_f="poll",
     reads=frozenset({"poll"}),
     named=partitions,
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def log(ctx: Context, i: int, options: Options) -> Ask:
     """A log with partitions, as in Kafka. Finds lost, repeated, reordered and skipped records.

@@ -14,7 +14,7 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Client
+from sunder.workloads.invoker import Invoker
 from sunder.workloads.connection import Definite, Indefinite, Operations
 from sunder.workloads.workload import Options
 
@@ -51,7 +51,7 @@ class _Holding(msgspec.Struct, frozen=True):
         return ask, _Holding(gen, self.hold_ns_max, self.reads, self.number + 1)
 
 
-class PassThroughClient:
+class PassThroughInvoker:
     """Sends each operation to the system unchanged."""
 
     def __init__(self, connection: Operations, workload: PassThrough, options: Options) -> None:
@@ -103,8 +103,8 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the value of the final read of a key."""
     reads: frozenset[str] = frozenset()
     """Operations that change nothing. If they get no answer, they count as failed."""
-    client_type: Callable[[Any, Any, Options], Client]
-    """The class of the clients."""
+    invoker_type: Callable[[Any, Any, Options], Invoker]
+    """The class of the invokers."""
 
     @property
     def operations(self) -> tuple[str, ...]:
@@ -119,14 +119,14 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
             asks = _Holding(asks, int(options.hold_seconds * 1e9), self.reads)
         return stagger(int(1e9 / options.rate), asks)
 
-    def client(self, connection: Any, process: Process, options: Options) -> Client:
-        return self.client_type(connection, self, options)
+    def invoker(self, connection: Any, process: Process, options: Options) -> Invoker:
+        return self.invoker_type(connection, self, options)
 
 
 class PassThrough(Declared, frozen=True, kw_only=True):
     """A workload whose operations the system performs directly, such as transactions."""
 
-    client_type: Callable[[Any, Any, Options], Client] = PassThroughClient
+    invoker_type: Callable[[Any, Any, Options], Invoker] = PassThroughInvoker
 
 
 class Fields(TypedDict, total=False):
@@ -138,7 +138,7 @@ class Fields(TypedDict, total=False):
     named: Keys
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]
-    client_type: Callable[[Any, Any, Options], Client]
+    invoker_type: Callable[[Any, Any, Options], Invoker]
 
 
 def workload(

@@ -8,8 +8,8 @@ import msgspec
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
-from sunder.workloads.invoker import Client
-from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings
+from sunder.workloads.invoker import Invoker
+from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings, Value
 from sunder.workloads.pass_through import Declared
 from sunder.workloads.workload import Options
 
@@ -50,7 +50,7 @@ async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
 
 
 async def write(
-    connection: Connection, op: Op, content: bytes | None, context: str | None
+    connection: Connection, op: Op, content: Value | None, context: str | None
 ) -> tuple[Op, Read]:
     """Performs a put of `content`, or a delete if `content` is None. Returns the completion, and the values that the
     key then has. A put expires after `meta.ttl_seconds`."""
@@ -72,7 +72,7 @@ async def write(
     return op.completed("ok", op.value, **returned, **marks(siblings)), read
 
 
-class StoreClient:
+class StoreInvoker:
     """The base class of the store's clients. Composite operations send their requests with its methods, which record
     each request as a separate operation."""
 
@@ -103,7 +103,7 @@ class StoreClient:
         return recorder.complete(done), read
 
     async def _write(
-        self, outer: Op, recorder: Recorder, id: int, content: bytes | None, read: Read, **meta: Any
+        self, outer: Op, recorder: Recorder, id: int, content: Value | None, read: Read, **meta: Any
     ) -> tuple[Op, Read]:
         """Writes `content` in place of the values in `read`, or deletes these values if `content` is None.
 
@@ -124,7 +124,7 @@ REMEMBERED = 3
 write selects an answer that is no longer remembered, it has no context."""
 
 
-class ContextClient(StoreClient):
+class ContextInvoker(StoreInvoker):
     """Reads, writes and deletes keys. A write uses the context of the client's last answer. `meta.back` selects an
     older answer: 1 means the second-to-last answer."""
 
@@ -155,7 +155,7 @@ class ContextClient(StoreClient):
         if op.f == "get":
             done, read = await get(self._connection, op, self._n)
         else:
-            content = body.encode(body.Body(op.value)) if op.f == "put" else None
+            content = op.value if op.f == "put" else None
             done, read = await write(self._connection, op, content, self._context(op).siblings.context)
         return self._remembered(done, read)
 
@@ -171,4 +171,4 @@ class ContextClient(StoreClient):
 class StoreWorkload(Declared, frozen=True, kw_only=True):
     """A workload whose clients read and write single keys of the store."""
 
-    client_type: Callable[[Any, Any, Options], Client] = ContextClient
+    invoker_type: Callable[[Any, Any, Options], Invoker] = ContextInvoker

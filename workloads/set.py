@@ -5,7 +5,7 @@ from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
 from sunder.workloads.pass_through import workload
-from sunder.workloads.requests import Read, StoreClient, StoreWorkload
+from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
 KEY = "set"
@@ -16,7 +16,7 @@ def merge(read: Read) -> list[int]:
     return sorted({e for held in body.readable(read.siblings.values, body.Elements) for e in held.elements})
 
 
-class _Client(StoreClient):
+class _Invoker(StoreInvoker):
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
         elements = merge(read)
         if op.f == "read":
@@ -42,7 +42,7 @@ class _Client(StoreClient):
     values={"add": int, "read": None},
     final_f="read",
     named=lambda options: [KEY],
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def set(ctx: Context, i: int, options: Options) -> Ask:
     """One key; clients read a set, add an element and write it back. Finds elements that are lost with last-write-wins.

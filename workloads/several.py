@@ -8,7 +8,7 @@ import msgspec
 from sunder.history.generator import Generator, any_of
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Client
+from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Options, Workload
 
@@ -26,22 +26,27 @@ class Several(PassThrough, frozen=True, kw_only=True):
         return any_of(*(part.generator(share) for part in self.parts))
 
 
-class SeveralClient:
-    """Has one client for each workload. Each client opens its connection when it is first used."""
+class SeveralInvoker:
+    """Has one invoker for each workload. Each of them opens its connection when it is first used."""
 
-    def __init__(self, several: Several, connect: Callable[[Workload], Client]) -> None:
-        self._clients = {part.name: connect(part) for part in several.parts}
+    def __init__(self, several: Several, connect: Callable[[Workload], Invoker]) -> None:
+        self._invokers = {part.name: connect(part) for part in several.parts}
         self._names = {f: part.name for part in several.parts for f in part.operations}
 
     def prepare(self, op: Op) -> Op:
-        return self._clients[self._names[op.f]].prepare(op)
+        return self._invokers[self._names[op.f]].prepare(op)
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
-        return await self._clients[self._names[op.f]].invoke(op, recorder)
+        return await self._invokers[self._names[op.f]].invoke(op, recorder)
 
     def close(self) -> None:
-        for client in self._clients.values():
+        for client in self._invokers.values():
             client.close()
+
+
+def parts_of(workload: Workload) -> tuple[Workload, ...]:
+    """Returns the workloads that run together, or only this one."""
+    return workload.parts if isinstance(workload, Several) else (workload,)
 
 
 def combined(name: str, parts: tuple[Workload, ...]) -> Several:

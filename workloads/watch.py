@@ -6,11 +6,11 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Operations
-from sunder.workloads.pass_through import PassThrough, PassThroughClient, workload
+from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
 from sunder.workloads.workload import Options
 
 
-class _Client(PassThroughClient):
+class _Invoker(PassThroughInvoker):
     """Continues each watch after the last change that it got."""
 
     def __init__(self, connection: Operations, workload: PassThrough, options: Options) -> None:
@@ -37,7 +37,7 @@ class _Client(PassThroughClient):
     final_f="watch",
     final_value=lambda key, options: 0,
     reads=frozenset({"watch"}),
-    client_type=_Client,
+    invoker_type=_Invoker,
 )
 def watch(ctx: Context, i: int, options: Options) -> Ask:
     """Writes of keys, and watches of their changes. Finds lost, repeated and reordered changes.

@@ -1,4 +1,4 @@
-"""The interface of a workload: its operations, its client, and the checkers that judge the answers."""
+"""The interface of a workload: its operations, its invoker, and the checkers that judge the answers."""
 
 from typing import Any, Protocol
 
@@ -6,7 +6,7 @@ import msgspec
 
 from sunder.history.generator import Generator
 from sunder.history.op import Process
-from sunder.workloads.invoker import Client
+from sunder.workloads.invoker import Invoker
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,8 +58,8 @@ class Workload(Protocol):
         """
         ...
 
-    def client(self, connection: Any, process: Process, options: Options) -> Client:
-        """Returns a client that uses this connection.
+    def invoker(self, connection: Any, process: Process, options: Options) -> Invoker:
+        """Returns an invoker that uses this connection.
 
         `connection` is a `Connection`, or `Operations` if the system performs the workload's operations directly.
         """

@@ -1,1 +1,1 @@
-"""Helpers for the local machine: terminal output, exit codes, temporary folders, child processes."""
+"""What all layers use: errors, options, random numbers, the terminal, temporary folders and child processes."""

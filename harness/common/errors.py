@@ -17,6 +17,10 @@ class MachineProblem(Exception):
     sentence."""
 
 
+class NodeProblem(MachineProblem):
+    """A problem with the machines that the nodes run on. The message says what to do."""
+
+
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Returns the known name that is most similar to a misspelt word. Returns None if no name is similar enough.
 

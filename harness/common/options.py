@@ -8,15 +8,36 @@ import typing
 from collections.abc import Callable, Mapping
 from functools import cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
-from sunder.harness.common.options import Help
 from sunder.harness.common.errors import UsageError, duration_seconds, unknown
+
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 METAVAR_MAX = 24
 """The maximum length of a list of possible values in the help. Longer lists are not shown."""
+
+
+class Help(msgspec.Struct, frozen=True):
+    """Describes a setting for users, and limits its values. Put it into the annotation of the setting's field."""
+
+    description: str
+    metavar: str = ""
+    name: str = ""
+    """The name of the command-line option. By default, it is the field's name without its unit."""
+
+    low: float = 0
+    high: float = 1_000_000_000
+    """The lowest and the highest possible number, in the unit of the field."""
+
+    by_file: bool | None = None
+    """Whether a file from somebody else may set this value. By default, such a file may set numbers, switches and words
+    from a list. It may not set other text, which could name a path, a host or code."""
+
+    only_in: Literal["", "simulator", "real nodes"] = ""
+    """Where the setting has an effect. Empty means everywhere."""
 
 
 class Form(msgspec.Struct, frozen=True):
@@ -99,6 +120,11 @@ def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
         more: dict[str, Any] = {"field": field.name, "form": form, "default": field.default}
         found.append(Option(**msgspec.structs.asdict(described), **more))
     return tuple(found)
+
+
+def struct_of(struct: type[_Struct], chosen: Mapping[str, Any]) -> _Struct:
+    """Returns an instance of a struct that has the chosen values of its options, which are given by key."""
+    return struct(**{o.field: chosen[o.key] for o in options_of(struct) if o.key in chosen})
 
 
 def option(description: str, default: Any, *others: Any) -> Any:

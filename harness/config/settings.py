@@ -22,26 +22,6 @@ REPEATABLE = ("sim", "vm")
 SEED_MAX = 2**63 - 1
 
 
-class Help(msgspec.Struct, frozen=True):
-    """Describes a setting for users, and limits its values. Put it into the annotation of the setting's field."""
-
-    description: str
-    metavar: str = ""
-    name: str = ""
-    """The name of the command-line option. By default, it is the field's name without its unit."""
-
-    low: float = 0
-    high: float = 1_000_000_000
-    """The lowest and the highest possible number, in the unit of the field."""
-
-    by_file: bool | None = None
-    """Whether a file from somebody else may set this value. By default, such a file may set numbers, switches and words
-    from a list. It may not set other text, which could name a path, a host or code."""
-
-    only_in: Literal["", "simulator", "real nodes"] = ""
-    """Where the setting has an effect. Empty means everywhere."""
-
-
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a run. `configuration.resolve` collects and checks them."""
 

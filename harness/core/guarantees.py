@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from sunder.harness.core.client import takes
+from sunder.workloads.workload import Workload
+from sunder.workloads.several import parts_of
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
@@ -21,20 +24,20 @@ from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.common.errors import duration_seconds
-from sunder.harness.core.cluster.connection import takes_context
 from sunder.harness.core.properties import properties_of
-from sunder.harness.systems.system import System as AnySystem
 from sunder.nemeses.fault import FAMILIES, FAMILY
-from sunder.workloads import WORKLOADS
 from sunder.workloads.several import Several
 
 if TYPE_CHECKING:
-    from sunder.harness.core.database import System
+    from sunder.harness.core.database import Database
 
 PROMISED = {"register": "linearizability", "set": "set_full"}
 """The checker that judges the database's promise, for each workload where this is not the first checker."""
 
 REGISTERS = ("register", "cas-register")
+
+WHOLE_READS = ("get", "read", "txn", "balances")
+"""The final reads that change nothing and return all data of a key. Only their answers can be compared."""
 
 ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "linearizable")
 """The levels of registers that always hold a single value."""
@@ -53,95 +56,100 @@ SYNONYMS = {
 }
 
 
-def of(system: System) -> dict[str, Any]:
+def derive(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the promises that checkers judge. Raises ValueError if the promise for this workload is not valid."""
-    workload = WORKLOADS[system.settings.workload]
     if isinstance(workload, Several):
-        several = [pair for part in workload.parts for pair in of(system.only(part.name)).items()]
+        several = [pair for part in workload.parts for pair in derive(database, part).items()]
         return dict(several) | {checker: terms for checker, terms in several if terms}
     found: dict[str, Any] = {
         "availability": True,
         "formation": True,
-        **of_nodes(system, system.settings.families),
+        **of_nodes(database, database.test.families),
     }
-    found |= _convergence(system, promised=system.replicas_agree)
+    found |= _convergence(database, workload, promised=database.replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
-    for name, each in properties_of(system.client_type()).items():
+    for name, each in properties_of(database.client_type()).items():
         kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
     if workload.name in MODELS:
         return found | {"linearizability": {"model": workload.name}}
-    if workload.name in REGISTERS and not isinstance(system.promised().get(workload.name), dict | bool):
-        return found | _register(system)
+    if workload.name in REGISTERS and not isinstance(database.levels().get(workload.name), dict | bool):
+        return found | _register(database, workload)
     checker = PROMISED.get(workload.name, workload.checkers[0])
-    found[checker] = _terms(system, checker)
-    if workload.name == "set" and system.promised().keys().isdisjoint({"set", "register"}):
+    found[checker] = _terms(database, workload, checker)
+    if workload.name == "set" and database.levels().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
 
 
-def of_nodes(system: AnySystem, families: Sequence[str]) -> dict[str, Any]:
+def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
     """Returns what every system promises about its processes and logs in a run with these faults."""
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
     terms = CrashGuarantee(
-        expected=tuple(each for each in system.expected_exits if each.fault in families),
+        expected=tuple(each for each in database.expected_exits if each.fault in families),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
     return {"logs": True, "crashes": msgspec.to_builtins(terms) or True}
 
 
-def problem_of_exits(system: System) -> str:
+def problem_of_exits(database: Database) -> str:
     """Says what is wrong with the exits that a user's class expects, or returns ""."""
     example = '`expected_exits = (sunder.ExpectedExit("disk-full", "No space left"),)`'
-    if hasattr(system, "exits_by_design"):
-        return f"`exits_by_design` no longer excuses exits: name the fault and the log's text in {system.name}, such as {example}"
+    if hasattr(database, "exits_by_design"):
+        return f"`exits_by_design` no longer excuses exits: name the fault and the log's text in {database.name}, such as {example}"
     try:
-        checked = msgspec.convert(msgspec.to_builtins(system.expected_exits), tuple[ExpectedExit, ...])
+        checked = msgspec.convert(msgspec.to_builtins(database.expected_exits), tuple[ExpectedExit, ...])
     except (msgspec.ValidationError, TypeError):
         checked = None
-    if checked != system.expected_exits:
+    if checked != database.expected_exits:
         needs = "a fault, a text of at least 4 characters, and at most 120 `after_seconds`"
-        return f"each expected exit of {system.name} needs {needs}: write {example}"
+        return f"each expected exit of {database.name} needs {needs}: write {example}"
     return ""
 
 
-def needs_short_lived_keys(system: System) -> bool:
+def needs_short_lived_keys(database: Database, workload: Workload) -> bool:
     """Whether the final reads must show lost writes of registers, although they show only the last write of each key.
 
     This includes runs with backups, because clients overwrite the keys that a restore has lost.
     """
-    if {*system.settings.workload.split(",")}.isdisjoint(REGISTERS):
+    if not database.read_every_node or all(part.name not in REGISTERS for part in parts_of(workload)):
         return False
-    return BACKUP in system.settings.families or "lost_writes" in (
-        *of(system),
-        *(system.settings.checkers or ()),
+    return BACKUP in database.test.families or "lost_writes" in (
+        *database.guarantees_by_checker(workload),
+        *(checker.name for checker in database.test.checkers),
     )
 
 
-def _convergence(system: System, *, promised: bool, seconds_max: float | None = None) -> dict[str, Any]:
+def compares_replicas(database: Database, workload: Workload) -> bool:
+    """Whether all keys are read through every node after the heal, until the replicas agree."""
+    parts = parts_of(workload) if database.read_every_node else ()
+    return any(part.name not in MODELS and part.final_f in WHOLE_READS for part in parts)
+
+
+def _convergence(database: Database, workload: Workload, *, promised: bool, seconds_max: float | None = None) -> dict[str, Any]:
     """Returns the guarantee for `convergence`. Without a promise or a limit, differences are only measured."""
-    seconds_max = system.settings.convergence_max_seconds or seconds_max
-    if not system.compares_replicas:
+    seconds_max = database.test.convergence_max_seconds or seconds_max
+    if not compares_replicas(database, workload):
         return {}
     limit = {"seconds_max": seconds_max} if seconds_max else {}
     return {"convergence": {"after": "replication", **limit} if promised or limit else False}
 
 
-def _register(system: System) -> dict[str, Any]:
+def _register(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the guarantees of a register. Raises ValueError if its promise is not valid."""
-    siblings = takes_context(system.client_type(), "write")
-    given = system.promised().get(system.settings.workload, "eventual" if siblings else "linearizable")
+    siblings = takes(database.client_type(), "write", "context")
+    given = database.levels().get(workload.name, "eventual" if siblings else "linearizable")
     levels, seconds_max = register_levels(given)
-    if siblings and system.settings.workload != "register":
+    if siblings and workload.name != "register":
         raise ValueError("`write` takes a context, so the database keeps siblings: use --workload register")
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
             "promise `eventual`, and perhaps `session`"
         )
-    converges = system.replicas_agree or bool(levels & {"converges", "eventual"})
-    found = _convergence(system, promised=converges, seconds_max=seconds_max)
+    converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
+    found = _convergence(database, workload, promised=converges, seconds_max=seconds_max)
     if levels & {"regular", "linearizable"}:
         found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
     if levels & {"sequential", "ordered-sequential"}:
@@ -189,19 +197,19 @@ def register_levels(promise: Any) -> tuple[set[str], float | None]:
     return levels, seconds_max
 
 
-def _terms(system: System, checker: str) -> Any:
+def _terms(database: Database, workload: Workload, checker: str) -> Any:
     # If the user has declared no promise, reads of counters and banks may be stale, but one order of all operations
     # must explain all results.
     usual = "ordered-sequential" if checker in ("counter", "bank") else True
-    given = system.promised().get(system.settings.workload, usual)
+    given = database.levels().get(workload.name, usual)
     named: dict[str, Any] = {"linearizable": True, "fifo": {"order": "fifo"}}
     if checker in HAVE_CONSISTENCY:
         named |= {level: {"consistency": level} for level in CONSISTENCY_LEVELS}
     terms = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
-    if system.lacks_promise(system.settings.workload):
+    if database.lacks_guarantee(workload.name):
         level = (
-            f'add `promises = {{"{system.settings.workload}": LEVEL}}` to a class derived from sunder.System'
+            f'add `promises = {{"{workload.name}": LEVEL}}` to a class derived from sunder.Database'
         )
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
     if terms is False:

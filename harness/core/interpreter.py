@@ -32,7 +32,7 @@ from sunder.history.generator import (
 )
 from sunder.history.op import HOLD, NEMESIS, Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Client, Clients
+from sunder.workloads.invoker import Invoker, Invokers
 
 GRACE_NS = 30 * SECOND
 """The default time to wait for operations that hang. Most clients have a shorter timeout."""
@@ -48,7 +48,7 @@ class _Worker:
     thread: int
     process: Any
     """The current process number. After an operation that ended as `info`, the thread gets a new one."""
-    client: Client | None = None
+    invoker: Invoker | None = None
     op: Op | None = None
     """The open operation."""
     task: Any = None
@@ -57,7 +57,7 @@ class _Worker:
 
 @dataclass
 class Interpreter:
-    """Runs a generator. `nemesis` is the client that injects faults.
+    """Runs a generator. `nemesis` is the invoker that injects faults.
 
     If the generator waits longer than `grace_ns` for open operations, they are cancelled and end as `info`. Faults have
     their own limit, `nemesis_grace_ns`, because starting a node takes longer.
@@ -65,8 +65,8 @@ class Interpreter:
 
     world: World
     generator: Generator
-    clients: Clients
-    nemesis: Client
+    invokers: Invokers
+    nemesis: Invoker
     recorder: Recorder
     concurrency: int
     draw: Draw
@@ -85,8 +85,6 @@ class Interpreter:
         self._client_threads = (1 << (concurrency + 1)) - 2  # one bit for each client, as in Context.free
         self._busy = 0
         self._invoked = 0
-        self.faults = 0
-        """The number of faults and heals that were invoked."""
         self._cancelled: list[tuple[int, Any]] = []
         """The tasks that were cancelled, each with its thread."""
         self._resting: dict[int, int] = {}
@@ -198,8 +196,8 @@ class Interpreter:
         )
         problem: Exception | None = None
         try:
-            worker.client = worker.client or self.clients(worker.process, node)
-            op = worker.client.prepare(template)
+            worker.invoker = worker.invoker or self.invokers(worker.process, node)
+            op = worker.invoker.prepare(template)
             if op is not template and (wrong := _mismatch(template, op, ("invoke",))):
                 raise TypeError(f"prepare of {template.f!r} {wrong}: return the given operation, filled in")
         except Exception as raised:
@@ -207,7 +205,6 @@ class Interpreter:
         worker.op = op = self.recorder.invoke(op)
         self._busy |= bit(thread)
         self._invoked += 1
-        self.faults += of_nemesis
         if problem is None:
             name = "nemesis" if of_nemesis else f"client {thread}"
             worker.task = self.world.spawn(self._perform(worker, op), name=name)
@@ -216,11 +213,11 @@ class Interpreter:
             self._finish(worker, op, self._harness_error(op, message, problem))
 
     async def _perform(self, worker: _Worker, op: Op) -> None:
-        assert worker.client is not None
+        assert worker.invoker is not None
         message, problem, done = "", None, None
         try:
             try:
-                done = await worker.client.invoke(op, self.recorder)
+                done = await worker.invoker.invoke(op, self.recorder)
             except UsageError:
                 raise
             except asyncio.CancelledError as raised:
@@ -287,7 +284,7 @@ class Interpreter:
         self._cancelled.append((worker.thread, worker.task))
 
     def _close_client(self, worker: _Worker) -> None:
-        client, worker.client = worker.client, None
+        client, worker.invoker = worker.invoker, None
         try:
             if client is not None:
                 client.close()

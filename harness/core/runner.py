@@ -1,58 +1,51 @@
-"""Runs a test. Start reading here: `run` and `live` show everything that happens, and which file does it.
+"""Runs a test. Start reading here: `run` and `run_phases` show everything that happens, and which file does it.
 
-A `Test` names the database, the workload, the faults and the checkers. A `Session` contains what a run of the test
-needs: the nodes, the connections to them, and the recorder of the history.
+A `Test` has the database, the world, the workload, the faults and the checkers. A `Session` has what one run of the test
+needs: the running nodes, the nemesis, and the recorder of the history.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from time import perf_counter
 
-from sunder.harness.config.settings import Settings
+from sunder.checkers.verdict import Valid
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.outcome import Outcome, Progress, Recorded, judge_run
 from sunder.harness.core.phases.final_reads import read_final_state, read_restored_markers
 from sunder.harness.core.phases.load import Load
 from sunder.harness.core.phases.observation import Observation, record_formation, record_formation_again
-from sunder.harness.core.outcome import judged
-from sunder.harness.core.plan import plan
 from sunder.harness.core.phases.preload import preload, read_preloaded
 from sunder.harness.core.phases.recovery import recover
-from sunder.harness.core.session import Session, record
-from sunder.harness.core.outcome import Outcome, Progress
-from sunder.nemeses.schedule import Schedule
+from sunder.harness.core.session import Session, open_session
+from sunder.harness.core.test import Test
 
 
 def run(
-    settings: Settings,
-    schedule: Schedule | None = None,
-    *,
-    folder: Path | None = None,
-    progress: Callable[[Progress], None] | None = None,
-    lean: bool = False,
+    test: Test, *, folder: Path | None = None, progress: Callable[[Progress], None] | None = None
 ) -> Outcome:
-    """Runs a test and judges its history. If a folder is given, the history is written there during the run.
-
-    A schedule contains the operations and faults of an earlier run, which this run then repeats. `lean` skips everything
-    that the verdict on these operations does not need.
-    """
+    """Runs a test and judges its history. If a folder is given, the history is written there during the run."""
     began = perf_counter()
-    test = plan(settings, schedule, lean=lean)
-    if test.settings.world == "vm":
-        from sunder.harness.worlds.vm.requests import record_in_emulated_machine
 
-        recorded = record_in_emulated_machine(test, folder, progress)  # runs `live` there
-    else:
-        recorded = record(test, live, folder, progress)  # opens a `Session`, and runs `live` in it
-    return judged(test, recorded, folder, seconds=perf_counter() - began)
+    def record_here() -> Recorded:
+        cluster = Cluster.open(replace(test), folder)  # with a new copy of the database, whose hooks may keep state
+        return open_session(cluster, folder, progress).record(run_phases)
+
+    recorded = test.world.record(test, folder, progress, record_here)
+    outcome = judge_run(recorded, test.schedule, witnesses=test.observes, seconds=perf_counter() - began)
+    if folder is not None and outcome.verdict is not Valid.INVALID:
+        test.world.discard_evidence(folder)
+    return outcome
 
 
-async def live(session: Session) -> None:
+async def run_phases(session: Session) -> None:
     """Runs all phases of a test. An error in one of them ends the run, but the history is kept."""
     load = Load(session)
     observation = Observation(session, load)  # records the state of the nodes in the background
     async with session.running_nodes():
         await preload(session)
 
-        # Clients send operations, and the nemesis injects the planned faults. Even now, the database must keep its promises.
+        # Clients send operations, and the nemesis injects the planned faults. Even now, the guarantees must hold.
         session.recorder.begin("safety")
         record_formation(session)
         observation.start()
@@ -70,8 +63,7 @@ async def live(session: Session) -> None:
         new_key = await recover(session)
         await observation.stop()
 
-        # Each node says what it stores, and then clients read every key. This order matters, because reads repair replicas
-        # and would hide differences.
+        # Clients read every key.
         session.recorder.begin("final")
         for part in session.parts():
             await read_final_state(part, new_key)

@@ -1,53 +1,35 @@
-"""Prepares what a run needs: the nodes, the connections to them, and the recorder of the history."""
+"""One run of a test: opens its history, runs its phases, and keeps what was recorded even if they fail."""
 
 from __future__ import annotations
 
-import dataclasses
 import traceback
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from time import time_ns
 from typing import Any
 
-import msgspec
-
-from sunder.harness.common.errors import UsageError
-from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
-from sunder.harness.core.logs import alarms
-from sunder.harness.config import configuration
-from sunder.harness.reproduce import reseeding
-from sunder.harness.worlds.simulator.client_faults import ClientFaults
-from sunder.harness.databases.dynamo.inspector import Inspector
-from sunder.harness.core.nemesis import FaultNemesis
-from sunder.harness.core.plan import budget_of
-from sunder.harness.config.build import build_world, must_be_possible
-from sunder.harness.core.targets import Targets
-from sunder.harness.core.outcome import Progress, Recorded
-from sunder.harness.core.test import Test
-from sunder.harness.databases.dynamo.probe import Probe
-from sunder.harness.config.registry import SYSTEMS
-from sunder.harness.systems.system import System
-from sunder.harness.core import samples
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.draws import Draws
-from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.harness.core.world import World
-from sunder.history.alarms import Match, Processes
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.core import samples
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.fault import CUSTOM_FAULTS
+from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.logs.alarms import record_alarms
+from sunder.harness.core.nemesis import Nemesis
+from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import RunningWorld, Support
+from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
+from sunder.history.alarms import Processes
 from sunder.history.journal import Journal, MemoryJournal
-from sunder.history.op import FAILURE, NEMESIS, PROBE, Header, Op, Process
+from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.nemeses.target import LAST, LEADER
-from sunder.workloads.invoker import Client
-from sunder.workloads.several import Several, SeveralClient
+from sunder.workloads.invoker import Invoker
+from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload
-
-AIM = "aim"
-"""The client that looks up which nodes to hit with a fault. Its requests are not in the history."""
-
-Seeds = Iterator[tuple[int | None, float]]
-"""Yields each seed of a run, and the time in seconds at which the next one replaces it."""
 
 
 @dataclass(frozen=True)
@@ -55,22 +37,43 @@ class Session:
     """What one run of a test needs. All phases of the run share it."""
 
     test: Test
-    system: System
-    world: World
+    cluster: Cluster
+    workload: Workload
+    """The workload of the test, or one of its parts."""
     seeds: Seeds
     draw: Draws
     """The random numbers of clients and faults."""
     journal: MemoryJournal
     recorder: Recorder
     inspector: Inspector
-    targets: Targets
-    nemesis: FaultNemesis
+    nemesis: Nemesis
     metrics: samples.Writer | None
     progress: Callable[[Progress], None] | None
     errors: list[str] = field(default_factory=list[str])
-    """The errors of the harness, such as an exception in a client. The database did not cause them."""
+    """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     processes: list[Processes] = field(default_factory=list[Processes])
     """What had happened to the nodes' processes when the run ended. Empty until then."""
+
+    @property
+    def database(self) -> Database:
+        return self.cluster.database
+
+    @property
+    def world(self) -> RunningWorld:
+        return self.cluster.world
+
+    def parts(self) -> list[Session]:
+        """Returns a session for each workload of this run."""
+        return [replace(self, workload=part) for part in parts_of(self.workload)]
+
+    def invoker(self, process: Process, node: str, options: Options | None = None) -> Invoker:
+        """Returns a new invoker of the workload, with a client that talks to this node."""
+
+        def connect(workload: Workload) -> Invoker:
+            connection = self.cluster.open_connection(workload.name, node, str(process))
+            return workload.invoker(connection, process, options or self.test.load)
+
+        return SeveralInvoker(self.workload, connect) if isinstance(self.workload, Several) else connect(self.workload)
 
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:
@@ -94,190 +97,130 @@ class Session:
                 task.cancel()
             await self.world.stop()
 
-    def parts(self) -> list[Session]:
-        """Returns a session for each workload of this run."""
-        workload = self.test.workload
-        return [self._of(part) for part in workload.parts] if isinstance(workload, Several) else [self]
-
-    def _of(self, workload: Workload) -> Session:
-        settings = msgspec.structs.replace(self.test.settings, workload=workload.name)
-        test = msgspec.structs.replace(self.test, settings=settings, workload=workload)
-        return dataclasses.replace(self, test=test, system=self.system.only(workload.name))
-
-    def client(self, process: Process, node: str, options: Options | None = None) -> Client:
-        """Returns a new client of the workload, which talks to this node."""
-        if isinstance(self.test.workload, Several):
-            return SeveralClient(
-                self.test.workload, lambda part: self._of(part).client(process, node, options)
-            )
-        faults = self.nemesis.clients
-        if faults is not None and isinstance(process, int):
-            transport = faults.transport(node, client=process)
+    def record(self, phases: Callable[[Session], Coroutine[Any, Any, None]]) -> Recorded:
+        """Runs the phases, and returns everything that was recorded. If an error ends them, the history so far is kept."""
+        world, errors, is_partial = self.world, self.errors, False
+        try:
+            world.run(phases(self))
+        except UsageError:  # a mistake of the user, such as in a client, so there is no run to judge
+            raise
+        except Exception as problem:
+            is_partial = True
+            of_machine = isinstance(problem, NodeProblem)
+            errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
+            if of_machine and self.processes:  # a crash of the database may have ended the run
+                with suppress(OSError, KeyError):  # some nodes may never have started
+                    self._record_alarms()
         else:
-            transport = self.world.transport(node, client=str(process))
-        connection = self.system.connection(transport, node)
-        return self.test.workload.client(connection, process, options or self.test.load)
+            errors += world.summary().errors
+            self._record_alarms()
+        finally:
+            self._close(is_partial)
+        summary = world.summary()
+        known = {
+            "software": dict(self.cluster.software),
+            "began_ns": summary.began_ns,
+            "addresses": summary.addresses,
+        }
+        return Recorded(
+            journal=self.journal.bytes(),
+            trace=summary.trace,
+            situations=dict(summary.situations),
+            errors=tuple(errors),
+            is_partial=is_partial,
+            logs=world.logs(),
+            environment={name: value for name, value in known.items() if value},
+        )
+
+    def _record_alarms(self) -> None:
+        record_alarms(self.world, self.database, self.nemesis.families, self.processes, self.recorder)
+
+    def _close(self, is_partial: bool) -> None:
+        if self.errors:
+            with suppress(OSError):  # the error may be that the history cannot be written
+                last_line = self.errors[0].strip().rpartition("\n")[2]
+                self.recorder.event(Op(NEMESIS, "info", FAILURE, value=is_partial, error=last_line))
+        self.journal.close()
+        if self.metrics is not None:
+            self.metrics.close()
 
 
-def probes(system: System, world: World, client: str) -> dict[str, Probe]:
-    """Returns a probe for each node, or an empty dict if the system has no probes."""
-    transports = {node: world.transport(node, client=client) for node in world.nodes}
-    return {node: p for node, t in transports.items() if (p := system.probe(t, node)) is not None}
-
-
-def opened(
-    test: Test,
-    folder: Path | None,
-    progress: Callable[[Progress], None] | None,
-    started: tuple[System, World] | None,
-    seeds: Seeds | None,
+def open_session(
+    cluster: Cluster,
+    folder: Path | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    seeds: Seeds | None = None,
 ) -> Session:
     """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults."""
-    settings, draw = test.settings, Draws(test.seed)
-    promised = SYSTEMS[settings.system](settings)
-    system, world = started or (promised, build_world(settings, test.seed, folder, promised))
-    supports = {family: system.supports(family) or world.support(family) for family in test.families}
+    test, world = cluster.test, cluster.world
+    draw, planned = Draws(test.seed), plan_faults(test)
+    families = required_families(test, planned)
+    supports = {family: _find_support(cluster, family) for family in families}
     if test.schedule is None:
-        must_be_possible(world, supports)
-    limit = settings.outage_max_seconds
-    header = Header(
-        name=settings.title,
-        world=settings.world,
-        system=settings.system,
-        workload=settings.workload,
-        seed=test.seed,
-        nodes=world.nodes,
-        # Take the guarantees from `promised`, which has all settings of this run. `system` may lack some of them.
-        guarantees=promised.guarantees()
-        | ({"outages": {"seconds_max": limit}} if limit else {})
-        | ({"preload": True} if settings.preload_mb else {}),
-        families=test.families,
-        mechanisms={family: support.mechanism for family, support in supports.items()},
-        config=configuration.recorded(settings, system.drawn),
-        waived=dict(promised.waived),
-    )
-    header = with_waivers(
-        with_checkers(with_obligations(header), settings.checkers or ()), settings.waive or ()
-    )
+        _require_support(cluster, supports)
+    header = _make_header(test, world.nodes, supports)
     journal = MemoryJournal(header) if folder is None else Journal(folder / "history.jsonl", header)
     recorder = Recorder(journal, world.now_ns)
-    if isinstance(world, SimWorld):
-        world.promises.report = lambda broken: recorder.observe(
-            "promise", msgspec.to_builtins(broken), broken.key, broken.node
-        )
-    inspector = Inspector(probes(system, world, PROBE), world, recorder)
-    current = {LEADER: lambda: system.leader_now or "", LAST: lambda: recorder.answered}
-    targets = Targets(world, draw, [*probes(system, world, AIM).values()], test.faults, current)
+    world.report_to(recorder)
+    inspector = cluster.database.inspector(cluster, recorder)
     return Session(
         test=test,
-        system=system,
-        world=world,
-        seeds=seeds or reseeding.seeds(settings, test.schedule),
+        cluster=cluster,
+        workload=test.workload,
+        seeds=seeds or list_seeds(test),
         draw=draw,
         journal=journal,
         recorder=recorder,
         inspector=inspector,
-        targets=targets,
-        nemesis=FaultNemesis(
-            world,
-            targets,
-            system.injector(world),
-            recorder,
-            budget=budget_of(settings),
-            watches=test.observes,
-            families=test.families,
-            clients=ClientFaults(world, settings.concurrency)
-            if "client" in test.families and system.supports("client")
-            else None,
-            inspector=inspector if inspector.probes and system.converges else None,
-            quiesce_ns_max=test.recovery_ns,
-        ),
+        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
     )
 
 
-def record(
-    test: Test,
-    live: Callable[[Session], Coroutine[Any, Any, None]],
-    folder: Path | None,
-    progress: Callable[[Progress], None] | None,
-    *,
-    started: tuple[System, World] | None = None,
-    seeds: Seeds | None = None,
-) -> Recorded:
-    """Prepares a run, runs its phases with `live`, and returns everything that was recorded.
-
-    If an error ends the run early, the history so far is kept. If the nodes are already running, `started` has their
-    system and their world. By default, the seeds come from the settings.
-    """
-    session = opened(test, folder, progress, started, seeds)
-    system, world, errors = session.system, session.world, session.errors
-    is_partial = False
-    try:
-        with system.simulating():
-            world.run(live(session))
-    except UsageError:  # a mistake of the user, such as in a plugin, so there is no run to judge
-        raise
-    except Exception as problem:
-        is_partial = True
-        of_machine = isinstance(problem, NodeProblem)
-        errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
-        if of_machine and session.processes:  # a crash of the database may have ended the run
-            with suppress(OSError, KeyError):  # some nodes may never have started
-                _record_alarms(session)
-    else:
-        errors += world.errors if isinstance(world, SimWorld) else ()
-        _record_alarms(session)
-    finally:
-        if errors:
-            with suppress(OSError):  # the error may be that the history cannot be written
-                last_line = errors[0].strip().rpartition("\n")[2]
-                session.recorder.event(Op(NEMESIS, "info", FAILURE, value=is_partial, error=last_line))
-        session.journal.close()
-        if session.metrics is not None:
-            session.metrics.close()
-    simulated = isinstance(world, SimWorld)
-    return Recorded(
-        journal=session.journal.bytes(),
-        trace=world.trace.hash if isinstance(world, SimWorld) else None,
-        situations=world.situations.reached() if isinstance(world, SimWorld) else {},
-        errors=tuple(errors),
-        is_partial=is_partial,
-        logs=world.logs(),
-        environment={
-            **({"software": dict(system.software)} if system.software else {}),
-            **({} if simulated else {"began_ns": time_ns() - world.now_ns()}),
-            **({"addresses": world.addresses()} if test.settings.leave_running else {}),
-        },
+def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support]) -> Header:
+    """Returns the first line of the history. It lists the obligations, so they are fixed before the run starts."""
+    limit = test.outage_max_seconds
+    header = Header(
+        name=test.name,
+        world=test.world.name,
+        simulated=test.world.simulated,
+        system=test.database.name,
+        has_quorums=test.database.replicas is not None,
+        workload=test.workload.name,
+        seed=test.seed,
+        nodes=nodes,
+        guarantees=test.database.guarantees_by_checker(test.workload)
+        | ({"outages": {"seconds_max": limit}} if limit else {})
+        | ({"preload": True} if test.preload_mb else {}),
+        families=tuple(supports),
+        mechanisms={family: support.mechanism for family, support in supports.items()},
+        config=dict(test.config),
+        waived=dict(test.database.waived),
     )
+    chosen = [checker.name for checker in test.checkers]
+    return with_waivers(with_checkers(with_obligations(header), chosen), test.waive)
 
 
-def _record_alarms(session: Session) -> None:
-    """Records the exits of the nodes' processes, and the alarms in their logs."""
-    world, system = session.world, session.system
-    exits = [each for seen in session.processes for each in seen.exits]
-    for seen in session.processes:
-        session.recorder.observe("processes", seen)
-    matches: dict[str, list[Match]] = {}
-    more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
-    for node in sorted(world.nodes):
-        output = world.output(node)
-        found = alarms.scan(
-            output,
-            began_ns=None if isinstance(world, SimWorld) else time_ns() - world.now_ns(),
-            strict=system.logs_only_bugs,
-            expected=[each.log for each in system.expected_exits if each.fault in session.test.families],
-            exits=[each for each in exits if each.node == node],
-        )
-        failed, sometimes = alarms.assertions(output.assertions)
-        matches[node] = [*found.matches, *failed[: alarms.MATCHES_MAX]]
-        if left_out := found.left_out + len(failed[alarms.MATCHES_MAX :]):
-            more["left_out"][node] = left_out
-        if output.problem:
-            more["unread"][node] = output.problem
-        more["sometimes"] |= {
-            name: has or more["sometimes"].get(name, False) for name, has in sometimes.items()
-        }
-    meta: dict[str, Any] = {name: each for name, each in more.items() if each}
-    session.recorder.observe("logs", matches, **meta)
+def _find_support(cluster: Cluster, family: str) -> Support:
+    fault = CUSTOM_FAULTS.get(family)
+    if fault is None:
+        return cluster.world.support(family)
+    if problem := fault.problem(cluster.test.world):
+        return Support(family, remedy=problem)
+    return Support(family, f"`inject` of {fault.__name__}")
+
+
+def _require_support(cluster: Cluster, supports: dict[str, Support]) -> None:
+    """Raises UsageError if a fault is impossible on these machines, and NodeProblem if no machine is usable."""
+    missing = {family: support.remedy for family, support in supports.items() if not support.mechanism}
+    if not missing:
+        return
+    remedies = " ".join(dict.fromkeys(missing.values())).rstrip(".")
+    if not cluster.world.support("kill").mechanism:  # not even `kill` works, so no node can run
+        raise NodeProblem(f"{remedies}.")
+    rest = ",".join(family for family in supports if family not in missing) or "none"
+    raise UsageError(
+        f"{', '.join(missing)} cannot be injected in the {cluster.test.world.name} world here: {remedies}. "
+        f"Or leave these faults out with --nemesis {rest}; `sunder doctor` checks every fault"
+    )

@@ -1,10 +1,10 @@
 """Finds out which nodes a target such as `leader` or `primaries of k0` stands for."""
 
+from sunder.harness.core.inspector import Inspector
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from sunder.checkers.health.faults import UNAIMED
-from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import World
 from sunder.nemeses.draw import Draw, shuffled
@@ -24,7 +24,7 @@ class Targets:
 
     world: World
     draw: Draw
-    probes: Sequence[Probe] = ()
+    inspector: Inspector
     planned: Collection[TimedFault] = ()
     single: Mapping[str, Callable[[], str]] = field(default_factory=dict[str, Callable[[], str]])
     """Maps the targets LEADER and LAST to functions. Each returns the node that its target means now, or "" if this
@@ -34,8 +34,8 @@ class Targets:
         self._keys = sorted(
             {key for each in self.planned for name in nodes_in(each.fault) if (key := key_of(name))}
         )
-        self.homes: dict[str, tuple[str, ...]] = {}
-        """Maps each target such as `primaries of k0` to the key's home replicas, as a node last reported them."""
+        self.replicas: dict[str, tuple[str, ...]] = {}
+        """Maps each target such as `primaries of k0` to the key's replicas, as a node last reported them."""
         self._heals: dict[Fault, list[Fault]] = {}
         """Maps each planned heal of a target to the heals that are really needed, the oldest first.
 
@@ -48,7 +48,7 @@ class Targets:
         """Replaces targets such as `leader` with nodes. Returns the new fault, and a description of the targets.
 
         A heal gets the nodes of the fault that it heals. If the leader is unknown, the fault hits a random node. If the
-        home replicas of a key are unknown, the target stays as it is.
+        replicas of a key are unknown, the target stays as it is.
         """
         targets = sorted({name for name in nodes_in(fault) if is_late(name)})
         if not targets:
@@ -60,8 +60,8 @@ class Targets:
         nodes: dict[str, tuple[str, ...]] = {}
         for target in targets:
             if key_of(target):
-                if target in self.homes:
-                    nodes[target] = self.homes[target]
+                if target in self.replicas:
+                    nodes[target] = self.replicas[target]
                     aims.append(target)
             else:
                 known = self.single[LEADER if group_of(target) else target]()
@@ -93,14 +93,9 @@ class Targets:
         return {target: (node,), **({node: (unnamed[0],)} if node in named and unnamed else {})}
 
     async def look(self) -> None:
-        """Asks one node after another for the targets of the planned faults, until a node answers."""
-        for probe in self.probes if self._keys else ():
-            try:
-                homes = await probe.homes(self._keys)
-            except (Refused, Silence):
-                continue
-            self.homes = {primaries_of(key): tuple(nodes) for key, nodes in homes.items()}
-            return
+        """Asks the database where the keys are that the planned faults aim at."""
+        if self._keys and (found := await self.inspector.find_replicas(self._keys)) is not None:
+            self.replicas = {primaries_of(key): tuple(nodes) for key, nodes in found.items()}
 
     async def watch(self) -> None:
         """Calls `look` at regular intervals, until this task is cancelled."""

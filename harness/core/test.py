@@ -1,42 +1,127 @@
-"""Defines a test: everything that is decided before the first node starts."""
+"""`sunder.Test`: everything that is decided before the first node starts."""
 
-from typing import Any, ClassVar
+from __future__ import annotations
 
-import msgspec
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Protocol
 
-from sunder.checkers.obligations import Obligation
-from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.settings import Settings
-from sunder.history.history import History
+from sunder.checkers.verdict import Checker
+from sunder.harness.core.database import Database
+from sunder.harness.core.fault import Fault
+from sunder.harness.core.world import World
+from sunder.nemeses.base import Family
+from sunder.nemeses.draw import Draw
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
 
 
-class Test(msgspec.Struct, frozen=True, kw_only=True):
-    """A test that can be run. `plans.plan` makes it from settings. Nothing in it changes during the run."""
+class Script(Protocol):
+    """Faults at times that the user has chosen."""
+
+    @property
+    def families(self) -> tuple[str, ...]:
+        """The names of the families of its faults."""
+        ...
+
+    def plan(self, nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
+        """Returns the faults and heals in order of time. `draw` chooses the nodes for targets such as `minority`."""
+        ...
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Test:
+    """A database in a world, with the operations and the faults that it must survive. Pass it to `sunder.run`.
+
+    A test can be run many times. Use `dataclasses.replace` to change it. Each field means the same as the option of
+    `sunder run` with a similar name.
+    """
 
     __test__: ClassVar[bool] = False  # pytest would take this class for a group of tests
 
-    settings: Settings
-    """The user's choices: database, world, number of nodes and clients, times, checkers. The seed is always set."""
+    database: Database
+    """The database under test. The test keeps a copy, whose attribute `test` refers back to it."""
+    world: World
+    """Where the nodes run, and how many there are."""
     workload: Workload
-    """The kind of operations that clients send."""
-    load: Options
-    """How many keys the clients use, and how many operations they send per second."""
-    faults: tuple[TimedFault, ...]
-    """The planned faults and heals, in order of time."""
-    families: tuple[str, ...]
-    """The kinds of faults that must have an effect. If one of them has none, the verdict is `unknown`."""
+    """The operations that clients send, such as `sunder.workloads.REGISTER`."""
+    faults: Sequence[Family | type[Fault]] = ()
+    """The kinds of faults that strike at random times, such as `sunder.nemeses.KILL` or a `sunder.Fault` of your own."""
+    script: Script | None = None
+    """Faults at fixed times instead of random ones, such as `sunder.FaultScript("- {at: 3s, fault: kill, nodes: n1}")`."""
+    checkers: Sequence[type[Checker]] = ()
+    """The checkers that judge the data. By default, they follow from what the database guarantees."""
+    waive: Sequence[str] = ()
+    """The obligations that shall not count, such as `fault:clock`."""
+
+    time_seconds: float = 60.0
+    """How long clients send operations and faults strike."""
+    recovery_time_seconds: float = 30.0
+    """How long the nodes may repair each other before the final reads."""
+    nemesis_interval_seconds: float | None = None
+    """The mean time between bursts of faults. By default, the database chooses it."""
+    swarm: bool = False
+    """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
+    creeping_rot: bool = False
+    """Whether to damage the disks of all nodes one after another, and then restart all nodes."""
+    unrestricted: bool = False
+    """Whether faults may destroy every copy of a write."""
+
+    rate: float = 100.0
+    """The operations per second, over all clients."""
+    concurrency: int = 10
+    """The number of clients."""
+    keys: int = 10
+    hold_seconds: float = 0.0
+    """The maximum time for which clients hold a lock, or keep a transaction open."""
+    preload_mb: int = 0
+    """The amount of data to write before the first operation."""
+    outage_max_seconds: float | None = None
+    """The maximum time for which a fault may leave all clients without service."""
+    convergence_max_seconds: float | None = None
+    """The maximum time from the last heal until the replicas agree."""
+
+    seed: int = field(default_factory=lambda: secrets.randbits(31))
+    """Decides every random choice."""
+    reseed: Sequence[tuple[float, int]] = ()
+    """Further seeds, each with the time in seconds from which it decides the operations and faults."""
+
     schedule: Schedule | None = None
-    """The recorded operations and faults to repeat. None for a new test."""
+    """The recorded operations and faults of an earlier run, which this test repeats."""
     lean: bool = False
-    """Whether to save time. In the simulator, the history then contains only the client operations and the final state of
-    the nodes. On real nodes, the run ends when the clients have finished."""
+    """Whether to skip everything that the verdict on the clients' operations does not need."""
+    name: str = "run"
+    config: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    """The same test as plain data. The history keeps it, so that the run can be repeated."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "database", self.database.bind(self))
 
     @property
-    def seed(self) -> int:
-        assert self.settings.seed is not None, self.settings
-        return self.settings.seed
+    def nodes(self) -> tuple[str, ...]:
+        """The names of all nodes. The spare nodes come last."""
+        return (*self.world.name_nodes(self.database), *self.world.name_spares())
+
+    @property
+    def families(self) -> tuple[str, ...]:
+        """The names of the families of faults."""
+        chosen = (each.name for each in self.faults)
+        return tuple(dict.fromkeys([*chosen, *(self.script.families if self.script else ())]))
+
+    @property
+    def load(self) -> Options:
+        """What the workload needs to know about this test."""
+        replicas = self.database.replicas or self.world.nodes
+        return Options(keys=self.keys, rate=self.rate, n=replicas, hold_seconds=self.hold_seconds)
+
+    @property
+    def time_ns(self) -> int:
+        return int(self.time_seconds * 1e9)
+
+    @property
+    def recovery_ns(self) -> int:
+        return int(self.recovery_time_seconds * 1e9)
 
     @property
     def observes(self) -> bool:
@@ -44,57 +129,9 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
 
         On real nodes this is always done, because leaving it out would change the timing of the other requests.
         """
-        return not self.lean or self.settings.world != "sim"
+        return not (self.lean and self.world.simulated)
 
     @property
     def ends_with_clients(self) -> bool:
-        """Whether the run ends as soon as the clients have finished."""
-        return self.lean and self.settings.world != "sim"
-
-    @property
-    def recovery_ns(self) -> int:
-        return int(self.settings.recovery_time_seconds * 1e9)
-
-
-class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a run for the progress line. `faults` has the names of the faults that have not been healed."""
-
-    phase: str
-    seconds: float
-    total_seconds: float
-    ok: int = 0
-    fail: int = 0
-    info: int = 0
-    faults: tuple[str, ...] = ()
-
-
-class Recorded(msgspec.Struct, frozen=True, kw_only=True):
-    """A run that has not been judged. `journal` is the history as bytes."""
-
-    journal: bytes
-    errors: tuple[str, ...] = ()
-    is_partial: bool = False
-    """Whether an error ended the run early. In this case, events that are missing in the history do not prove an error
-    of the system.
-    """
-    logs: dict[str, str]
-    environment: dict[str, Any]
-    samples: bytes = b""
-    """The nodes' metrics after a run in the emulated machine. All other runs write them directly to the run folder."""
-    trace: str | None = None
-    """A hash of all events in the simulator."""
-    situations: dict[str, bool] = {}
-    """The rare situations that can occur in the simulator, and whether each occurred in this run."""
-
-
-class Outcome(Recorded, frozen=True, kw_only=True):
-    """A finished run with its verdict."""
-
-    verdict: Valid
-    message: str
-    verdicts: list[Verdict]
-    obligations: tuple[Obligation, ...] = ()
-    history: History
-    schedule: Schedule
-    seed: int
-    duration_seconds: float
+        """Whether the run ends as soon as the clients have finished. In a simulation, the later phases cost little."""
+        return self.lean and not self.world.simulated

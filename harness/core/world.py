@@ -1,45 +1,270 @@
-"""Defines worlds. A world runs the nodes, provides time and connections for clients, and injects faults."""
+"""`sunder.World`: where the nodes of a database run. A world provides time and connections, and injects faults.
 
-from collections.abc import Awaitable, Coroutine, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+There are three interfaces. `World` is a plain description, such as `Docker(nodes=3)`. For each run, it opens a
+`RunningWorld`. If the nodes are real processes, each of them has a `NodeControl`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import Client
+from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.transport import Transport
 from sunder.history.alarms import Processes
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER
-from sunder.nemeses.client import ClientFault, ClientLinkFault
+from sunder.history.recorder import Recorder
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import Evidence, Fault, Quiesce, tag_of
+from sunder.nemeses.fault import Action, Evidence, Quiesce, tag_of
 from sunder.nemeses.membership import RingFault
 
-
-class Refused(Exception):
-    """The connection was refused, so the request had no effect."""
-
-
-class Silence(Exception):
-    """No answer arrived. The request may or may not have had an effect."""
+if TYPE_CHECKING:
+    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.database import Database
+    from sunder.harness.core.test import Test
 
 
-class Transport(Protocol):
-    """A client's connection to one node. It can handle only one request at a time."""
+@dataclass(frozen=True, kw_only=True)
+class World:
+    """Says where the nodes run. A new world needs `name` and `open`. For real processes, derive it from `RealWorld`."""
 
-    async def request(self, payload: bytes, timeout_ns: int) -> bytes:
-        """Sends a complete request and returns the complete response.
+    name: ClassVar[str] = ""
+    """The name for `--world`."""
+    simulated: ClassVar[bool] = False
+    """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
+    deterministic: ClassVar[bool] = False
+    """Whether the same test always gives the same history, byte for byte."""
 
-        Raises Refused if the connection was refused, and Silence if no answer arrived.
+    nodes: int = 5
+    """The number of nodes, unless the world finds them itself."""
+    spares: int = 0
+    """The number of further nodes that run from the start, and may join the cluster later."""
+
+    def open(self, cluster: Cluster, folder: Path | None) -> RunningWorld:
+        """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
+        raise NotImplementedError
+
+    def name_nodes(self, database: Database) -> tuple[str, ...]:
+        """Returns the names of the nodes, without the spare ones."""
+        return tuple(f"n{i + 1}" for i in range(self.nodes))
+
+    def name_spares(self) -> tuple[str, ...]:
+        return tuple(f"n{self.nodes + i + 1}" for i in range(self.spares))
+
+    def finds_running_nodes(self, database: Database) -> bool:
+        """Whether the nodes run before the test starts, and continue afterwards."""
+        return False
+
+    @property
+    def has_service(self) -> bool:
+        """Whether clients connect to a service that chooses a node for them."""
+        return False
+
+    def problems(self, test: Test) -> Iterator[str]:
+        """Yields the reasons why the test cannot run in this world. Each of them says what to do."""
+        yield from ()
+
+    def missing(self, database: Database) -> Iterator[str]:
+        """Yields what the user must still name before the nodes can start, such as hosts. Saved runs lack these things."""
+        yield from ()
+
+    def upgrade_problem(self, database: Database, version: str) -> str:
+        """Returns the reason why nodes cannot restart with this version of the database. Returns "" if they can."""
+        return f"the world {self.name} runs only one version of {database.name}: use real nodes for upgrades"
+
+    def diagnose(self) -> Diagnosis:
+        """Finds out which faults work on this machine, for `sunder doctor`. Raises UsageError if it cannot."""
+        raise UsageError(
+            f"doctor cannot examine the world {self.name}: `sunder run` tries each fault before the test begins"
+        )
+
+    def record(
+        self,
+        test: Test,
+        folder: Path | None,
+        progress: Callable[[Progress], None] | None,
+        here: Callable[[], Recorded],
+    ) -> Recorded:
+        """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
+        return here()
+
+    def discard_evidence(self, folder: Path) -> None:
+        """Deletes the large files that only the replay of a failure needs. Called after runs that were not invalid."""
+
+
+class RunningWorld(Protocol):
+    """The nodes of one run. Times are nanoseconds since `start` returned, from a monotonic clock."""
+
+    @property
+    def nodes(self) -> tuple[str, ...]: ...
+
+    @property
+    def restart_ns(self) -> int:
+        """The maximum time until a restarted node serves clients again."""
+        ...
+
+    # Time and tasks
+
+    def run(self, main: Coroutine[Any, Any, Any]) -> Any:
+        """Runs `main` on this world's event loop until it ends, and returns its result."""
+        ...
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Any:
+        """Starts a task on this world's event loop and returns it."""
+        ...
+
+    def now_ns(self) -> int: ...
+
+    def sleep(self, delay_ns: int) -> Awaitable[None]: ...
+
+    # Nodes
+
+    async def start(self) -> None:
+        """Cleans up after killed runs, starts every node, waits until each one answers, and calls `Cluster.begin`.
+
+        If the nodes are already running, only sets the clock to zero.
         """
         ...
 
-    def close(self) -> None: ...
+    async def stop(self) -> None:
+        """Stops the nodes, collects their logs and cleans up. May be called more than once, even after errors."""
+        ...
+
+    def node(self, name: str) -> NodeControl:
+        """Returns the control of a node that has started. Raises Unsupported if the nodes are no processes."""
+        ...
+
+    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
+        """Injects a fault or a heal, and returns what was seen before and after it. Raises Unsupported if it cannot.
+
+        Waits for restarted nodes until `until_ns` at the latest.
+        """
+        ...
+
+    def support(self, family: str) -> Support: ...
+
+    # Clients
+
+    def endpoint(self, node: str) -> tuple[str, int]:
+        """Returns the address and the port at which clients reach a node."""
+        ...
+
+    def transport(self, node: str, *, client: str) -> Transport:
+        """Returns a new connection to the node's client port. `client` names the caller. Workers have numbers."""
+        ...
+
+    def host(self, client: type[Client]) -> type[Client]:
+        """Returns the class that a worker uses for this client, so that faults on clients can reach it."""
+        ...
+
+    # Observations. None of them affects a simulated run.
+
+    def report_to(self, recorder: Recorder) -> None:
+        """Says where to record what the world notices by itself, such as a broken invariant."""
+        ...
+
+    async def scrape(self, node: str) -> bytes | None:
+        """Returns the node's metrics page, or None if it does not answer. Raises Unsupported if there is no such page."""
+        ...
+
+    async def cluster_state(self) -> ClusterState:
+        """Returns the current state of every node and link."""
+        ...
+
+    async def absent(self) -> dict[str, str]:
+        """Returns the nodes that do not serve clients, with the reasons. EXITED means that nothing starts the node again."""
+        ...
+
+    async def processes(self, *, recovered: bool) -> Processes:
+        """Returns all exits so far. If the nodes should have `recovered`, also finds those that do not serve clients."""
+        ...
+
+    def logs(self) -> dict[str, str]:
+        """Each node's log so far. The logs are complete after `stop`."""
+        ...
+
+    def output(self, node: str) -> Output:
+        """Returns a node's log with the times of its lines. Call this after `stop`."""
+        ...
+
+    def summary(self) -> Summary:
+        """Returns what else the world knows about the run. Call this after `stop`."""
+        ...
+
+
+State = Literal["running", "paused", "dead"]
+
+
+class NodeControl(Protocol):
+    """Controls the process of a real node. The methods raise NodeProblem if the node's machine does not answer."""
+
+    name: str
+    address: str
+    """The address at which the other nodes reach this one."""
+    service_port: int
+    """The port of this machine that leads to the database's service from the node's machine. 0 if there is none."""
+    is_dismissed: bool
+    """Whether sunder has asked the database to remove this node. Its process may then exit."""
+    has_left: bool
+    """Whether the node has left the cluster. Then only a membership change starts its program again."""
+
+    async def state(self) -> State: ...
+
+    async def launch(self) -> None:
+        """Starts the process, but does not wait until it is ready."""
+        ...
+
+    async def kill(self) -> None:
+        """Kills the process, and waits until it has exited."""
+        ...
+
+    async def unready(self) -> str:
+        """Returns why the process does not serve clients, or "" if it does."""
+        ...
+
+    async def recovers(self) -> str:
+        """Waits until the process serves clients. Returns "", or the reason if it does not do so in time."""
+        ...
+
+    async def execute(self, command: Sequence[str]) -> Reply:
+        """Runs a command in the folder of the program, with its environment variables."""
+        ...
+
+    async def write(self, path: str, content: bytes) -> None: ...
+
+    async def keep_command(self, family: str, command: str) -> None:
+        """Saves a command that ends a fault, and that the node runs if the harness dies. "" deletes it."""
+        ...
+
+    async def wipe(self) -> None:
+        """Kills the process, and empties its data directory."""
+        ...
+
+    async def prepare_to_join(self, addresses: Mapping[str, str], number: int) -> None:
+        """Makes `launch` start the program of a new member. `number` becomes `Database.joins`."""
+        ...
+
+    async def software(self, packages: Sequence[str]) -> dict[str, str]:
+        """Returns the versions of the tested software by name."""
+        ...
+
+
+class Reply(NamedTuple):
+    """A command's exit status, and everything that it printed."""
+
+    status: int
+    output: str
 
 
 class Support(msgspec.Struct, frozen=True):
-    """Whether a world can inject a family of faults.
-
-    If not, `mechanism` is empty and `remedy` says what to do.
-    """
+    """Whether a family of faults can be injected. If not, `mechanism` is empty and `remedy` says what to do."""
 
     family: str
     mechanism: str = ""
@@ -62,10 +287,6 @@ class Diagnosis(msgspec.Struct, frozen=True):
     """The requirements that were checked. For hosts, there is one check for each host."""
 
 
-BY_THE_SYSTEM = Support("membership", "POST to /admin/join, /admin/leave or /admin/replace on a member")
-"""Membership changes are requests to the system under test. The world only provides the spare nodes."""
-
-
 class Written(NamedTuple):
     """Says when the lines of a log were written, from the line with the index `line` until the next `Written`."""
 
@@ -84,115 +305,41 @@ class Output(NamedTuple):
     """The lines of the Antithesis SDK, each with the earliest and the latest time at which it was written."""
     problem: str = ""
     """Why the log could not be read completely."""
-    files: Mapping[str, "Output"] = {}
+    files: Mapping[str, Output] = {}
     """The log files that the node has written too, by their paths."""
     is_stderr: bool = True
     """Whether the last words of a process would be here."""
 
 
-class World(Protocol):
-    """Runs the nodes. The worlds are `sim`, `docker`, `ssh` and `kubernetes`.
+class Summary(NamedTuple):
+    """What a world knows about a run that has ended."""
 
-    Times are nanoseconds since `start` returned, from a monotonic clock.
-    """
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def nodes(self) -> tuple[str, ...]: ...
-
-    def now_ns(self) -> int: ...
-
-    def sleep(self, delay_ns: int) -> Awaitable[None]: ...
-
-    def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Any:
-        """Starts a task on this world's event loop and returns it."""
-        ...
-
-    async def start(self) -> None:
-        """Cleans up after earlier runs that were killed. Then starts every node, and waits until each one answers."""
-        ...
-
-    async def stop(self) -> None:
-        """Stops the nodes, collects their logs and cleans up. May be called more than once, even after errors."""
-        ...
-
-    def transport(self, node: str, *, client: str) -> Transport:
-        """Returns a new connection to the node's client port. `client` is the name of the caller in the simulator's trace."""
-        ...
-
-    async def scrape(self, node: str) -> bytes | None:
-        """Returns the node's metrics page, or None if it does not answer. Raises Unsupported if the system has no such page.
-
-        Does not affect a simulated run.
-        """
-        ...
-
-    async def cluster_state(self) -> ClusterState:
-        """Returns the current state of every node and link. Does not affect a simulated run."""
-        ...
-
-    async def absent(self) -> dict[str, str]:
-        """Asks every node whether it serves clients. Returns those that do not, with the reasons.
-
-        The reason is EXITED if nothing will start the node again. Always empty in the simulator.
-        """
-        ...
-
-    @property
-    def restart_ns(self) -> int:
-        """The maximum time until a restarted node serves clients again. 0 in the simulator."""
-        ...
-
-    async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
-        """Injects the fault. Raises Unsupported if this world does not support it.
-
-        Returns what probes saw before and after the injection. Waits for restarted nodes until `until_ns` at the
-        latest.
-        """
-        ...
-
-    def support(self, family: str) -> Support: ...
-
-    def addresses(self) -> dict[str, str]:
-        """The URLs at which other programs can reach the nodes. Empty in the simulator."""
-        ...
-
-    def logs(self) -> dict[str, str]:
-        """Each node's log so far. The logs are complete after `stop`."""
-        ...
-
-    def output(self, node: str) -> Output:
-        """Returns a node's log with the times of its lines. Call this after `stop`."""
-        ...
-
-    async def processes(self, *, recovered: bool) -> Processes:
-        """Returns all exits so far. If the nodes should have `recovered`, also finds those that do not serve clients.
-
-        Does not affect a simulated run.
-        """
-        ...
-
-    def run(self, main: Coroutine[Any, Any, Any]) -> Any:
-        """Runs `main` on this world's event loop until it ends, and returns its result."""
-        ...
+    began_ns: int | None = None
+    """The wall-clock time at which the run began. None if the nodes had no real clocks."""
+    addresses: Mapping[str, str] | None = None
+    """The URLs of the nodes, if they still run."""
+    trace: str | None = None
+    """A hash of all events, if the world sees all of them."""
+    situations: Mapping[str, bool] = {}
+    """The rare situations that the world can recognize, and whether each occurred."""
+    errors: Sequence[str] = ()
+    """The world's own errors."""
 
 
-SystemFault = RingFault | ClientFault | Custom | EndCustom
-"""The faults that a `System` injects instead of the world: membership changes, faults on clients, and users' own
-faults."""
+BY_THE_DATABASE = Support("membership", "administrative requests to the database")
+"""A world only provides the nodes for membership changes."""
+
+DatabaseFault = RingFault | Custom | EndCustom
+"""The faults that the hooks of a `Database` or a `Fault` inject instead of the world."""
 
 
 class Unsupported(Exception):
-    """This world cannot inject the fault. The message says what to do."""
+    """The fault cannot be injected. The message says what to do."""
 
 
-def by_others(fault: SystemFault | ClientLinkFault | Quiesce) -> Unsupported:
-    """Returns the error for requests that only the system under test can carry out.
+def by_others(fault: DatabaseFault | Quiesce) -> Unsupported:
+    """Returns the error for faults that no world can inject.
 
     Because `fault` accepts only these types, the type checker reports any world that forgets to handle another fault.
     """
-    return Unsupported(
-        f"{tag_of(fault)} is carried out by the system under test, so a world cannot inject it"
-    )
+    return Unsupported(f"{tag_of(fault)} is carried out by the database, so a world cannot inject it")

@@ -1,1 +1,1 @@
-"""Databases that sunder can run. Each file is an ordinary plugin, and has the name of its database."""
+"""The databases that come with sunder. Each is written like a user's database, with the public API."""

@@ -40,19 +40,17 @@ class Service(sunder.System):
     install = ""
     """How to install the emulator, if it is missing."""
 
-    def __init__(self, settings):
-        super().__init__(settings)
-        self.emulated = self.chosen_client.service == "emulator"
-        self.isolated = self.emulated
-        if not self.emulated:
-            self.suffix = f"-{int(time.time())}"
+    def __init__(self, **options):
+        super().__init__(**options)
+        service = self.client_options.get("service", self.client_type().service)
+        self.emulated = self.isolated = service == "emulator"
+        self.software = {self.name: service}  # the nodes are only proxies
 
     def emulator_folder(self):
         """Returns the folder on this machine that contains the emulator, or None if the emulator is missing."""
 
     def problems(self):
-        yield from super().problems()
-        if self.settings.world == "ssh":
+        if isinstance(self.test.world, sunder.Ssh):
             yield f"{self.name} needs containers, because its nodes would be open proxies on your hosts: add --world docker"
         if self.emulated and self.emulator_folder() is None:
             yield f"the emulator of {self.name} is missing: {self.install}, or name your own account with --option service"
@@ -64,17 +62,8 @@ class Service(sunder.System):
     def files(self, node, nodes):
         first = nodes[0]
         onward = "" if node == first else f"Upstream http {first.address}:{first.port}\n"
-        return {"proxy.conf": PROXY.format(node=node) + onward}
-
-    def program(self, node, addresses):
-        program = super().program(node, addresses)
-        runs_emulator = self.emulated and node == next(iter(addresses))
-        return replace(program, trees={FOLDER: Path(self.emulator_folder())}) if runs_emulator else program
-
-    async def begin(self, nodes):
-        await super().begin(nodes)
-        # Record the name of the service instead of the nodes' software, because the nodes are only proxies.
-        self.software = {self.name: self.chosen_client.service}
+        emulator = {FOLDER: Path(self.emulator_folder())} if self.emulated and node == first else {}
+        return {"proxy.conf": PROXY.format(node=node) + onward, **emulator}
 
 
 def results(steps, before):

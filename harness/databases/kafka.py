@@ -70,7 +70,7 @@ class Kafka(sunder.System):
     def share(self, cluster):
         """Moves all replicas of the partitions to current members, and waits until these have all records."""
         brokers, wanted = sorted(map(number, cluster.members)), {}
-        for i in range(self.settings.keys):
+        for i in range(self.test.keys):
             first = i % len(brokers)
             wanted[f"partition{i}"] = [*brokers[first:], *brokers[:first]][:3]
         parts = [{"topic": name, "partition": 0, "replicas": replicas} for name, replicas in wanted.items()]
@@ -98,7 +98,7 @@ class Kafka(sunder.System):
 
     def set_up(self, cluster):
         admin = AdminClient({"bootstrap.servers": f"{cluster.nodes[0].address}:{self.port}"})
-        topics = [NewTopic(f"partition{i}", 1, 3) for i in range(self.settings.keys)]
+        topics = [NewTopic(f"partition{i}", 1, 3) for i in range(self.test.keys)]
         for created in admin.create_topics(topics).values():
             problem = created.exception(30)
             # If an answer is late, the driver repeats the request. The second request fails if the first one has

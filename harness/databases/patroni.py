@@ -42,7 +42,7 @@ class Patroni(sunder.System):
     synchronous_mode = sunder.option("each commit waits for a replica", True)
 
     def command(self, node, nodes):
-        coordinator = etcd.Etcd(self.settings)
+        coordinator = etcd.Etcd()
         coordinator.joins = self.joins
         return f"""{coordinator.command(node._replace(port=etcd.Etcd.port), nodes)} &
             chown postgres {self.data}

@@ -1,29 +1,30 @@
-"""txdb as a system under test: the small transactional database in `store/txdb/`, which runs in the simulator."""
+"""txdb as a database under test: the small transactional database in `store/txdb/`, which runs in the simulator."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, Literal
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from typing import Annotated, Any, Literal
 
 import msgspec
 
 from sunder.checkers.guarantees import also_read
 from sunder.checkers.models import MODELS
-from sunder.harness.common.options import Option, options_of
-from sunder.harness.common.options import Help
-from sunder.harness.config.settings import Settings
-from sunder.harness.core import transport as http
+from sunder.harness.common.options import Help, Option, options_of, struct_of
+from sunder.harness.core.client import Client, Node
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
 from sunder.harness.core.guarantees import of_nodes
-from sunder.harness.systems.system import System, own_options
+from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
-from sunder.harness.core.transport import Transport
+from sunder.harness.worlds.simulator.world import Simulated
 from sunder.store.runtime import Runtime
-from sunder.store.txdb.node import Node
+from sunder.store.txdb.node import Node as TxdbNode
 from sunder.store.txdb.transaction import Isolation
 from sunder.workloads import WORKLOADS
-from sunder.workloads.connection import Definite, Indefinite, Siblings
+from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.pass_through import PassThrough
+from sunder.workloads.workload import Workload
 
 TIMEOUT_NS = 2_000_000_000
 """The timeout of clients. It is longer than the timeout of nodes, so that clients still receive the nodes' error."""
@@ -61,16 +62,13 @@ class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
     ] = True
 
 
-class Txdb(System):
-    """A cluster of txdb in which every node is a member."""
+class Txdb(Database, Simulated):
+    """A small transactional database with a choice of isolation levels; runs in the simulator."""
 
     logs_only_bugs = True
-    name: ClassVar[str] = "txdb"
-    description: ClassVar[str] = (
-        "A small transactional database with a choice of isolation levels; runs in the simulator."
-    )
-    packages: ClassVar[tuple[str, ...]] = ()
-    workloads: ClassVar[tuple[str, ...]] = (
+    read_every_node = False  # all nodes forward requests to the leader
+    last_read_seconds = 10.0
+    workloads = (
         *(
             name
             for name, workload in WORKLOADS.items()
@@ -78,7 +76,7 @@ class Txdb(System):
         ),
         "set",
     )
-    excluded_faults: ClassVar[Mapping[str, str]] = {
+    excluded_faults = {
         "membership": "its members are fixed during a run",
         **dict.fromkeys(
             ("wipe", "rollback", "rot", "fsync", "disk-full", "slow-disk"),
@@ -86,68 +84,68 @@ class Txdb(System):
         ),
     }
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._options = own_options(settings, TxdbOptions)
-        self._nodes: dict[str, Node] = {}
+    def __init__(self, **chosen: Any) -> None:
+        super().__init__(**chosen)
+        self.settings = struct_of(TxdbOptions, self.chosen)
 
     @classmethod
     def options(cls) -> Mapping[str, Option]:
         return {o.key: o for o in options_of(TxdbOptions)}
 
     def problems(self) -> Iterator[str]:
-        if self._settings.world != "sim":
-            yield f"txdb runs only in the simulator: leave out --world {self._settings.world}, or choose another --system"
-        if self._options.clock_uncertainty_seconds and self._options.isolation != "strict-serializable":
+        if not self.test.world.simulated:
+            yield f"txdb runs only in the simulator: leave out --world {self.test.world.name}, or choose another --system"
+        if self.settings.clock_uncertainty_seconds and self.settings.isolation != "strict-serializable":
             yield "clock_uncertainty needs the isolation level strict-serializable: leave out one of the two options"
+        if self.test.hold_seconds and "lock" not in self.test.workload.name.split(","):
+            yield f"--hold has no effect in the workload {self.test.workload.name}: leave it out, or use --workload lock"
 
-    def simulated(self, nodes: tuple[str, ...]) -> Callable[[str, Runtime], SimNode]:
-        def made(node: str, runtime: Runtime) -> SimNode:
-            o = self._options
-            uncertainty_ns = round(o.clock_uncertainty_seconds * 1e9)
-            self._nodes[node] = Node(nodes, o.isolation, runtime, uncertainty_ns, o.commit_wait)
-            return self._nodes[node]
+    @cached_property
+    def _nodes(self) -> dict[str, TxdbNode]:
+        """The latest process of each node."""
+        return {}
 
-        return made
+    def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
+        o = self.settings
+        uncertainty_ns = round(o.clock_uncertainty_seconds * 1e9)
+        self._nodes[node] = TxdbNode(nodes, o.isolation, runtime, uncertainty_ns, o.commit_wait)
+        return self._nodes[node]
 
-    @property
-    def leader_now(self) -> str:
-        """The name of the leader, or "" if there is none.
+    def formed(self, cluster: Cluster) -> bool:
+        """Does not wait for a leader, so that clients see the elections too."""
+        return True
 
-        Reads the state of the simulated nodes directly. A stopped node counts as the leader until another node replaces
-        it.
-        """
+    def find_leader(self, cluster: Cluster) -> str:
+        """Reads the state of the simulated nodes. A stopped node counts as the leader until another node replaces it."""
         terms = {node.term: name for name, node in self._nodes.items() if node.leads}
         return terms[max(terms)] if terms else ""
 
-    def guarantees(self) -> dict[str, Any]:
-        promised = self._options.promised_isolation
-        level = self._options.isolation if promised == "same" else promised
+    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
+        promised = self.settings.promised_isolation
+        level = self.settings.isolation if promised == "same" else promised
         promises = {
             "availability": True,
             **of_nodes(self, ()),
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
-        judging = WORKLOADS[self._settings.workload].checkers
+        judging = workload.checkers
         return {name: terms for name, terms in promises.items() if name in (*judging, *also_read(judging))}
 
-    def connection(self, transport: Transport, node: str) -> TxdbConnection:
-        return TxdbConnection(transport, node)
 
+class TxdbClient(Client):
+    """Sends each operation to one node. A set is the text of one register."""
 
-@dataclass(eq=False)
-class TxdbConnection:
-    """A client's connection to one node. Implements both protocols of sunder.workloads.connection."""
+    timeout_seconds = 0  # each request has its own time limit
+    indefinite = ()
 
-    transport: Transport
-    node: str
-    hold_ns: int = 0
+    async def open(self, node: Node) -> None:
+        self._node = node.name
 
     async def perform(self, f: str, key: Any, value: Any) -> Any:
         body = msgspec.json.encode({"key": key or "", "value": value})
-        payload = http.request("POST", f"/{f}", self.node, body)
-        status, _, content = http.parts(await http.send_request(self.transport, payload, TIMEOUT_NS))
+        payload = build_request("POST", f"/{f}", self._node, body)
+        status, _, content = split_response(await send_request(self.transport, payload, TIMEOUT_NS))
         answer = msgspec.json.decode(content)
         match status:
             case 200:
@@ -157,16 +155,8 @@ class TxdbConnection:
             case _:
                 raise Indefinite(answer)
 
-    async def get(self, key: str, **_quorum: int | None) -> Siblings:
-        found = await self.perform("get", key, None)
-        return Siblings(tuple(text.encode() for text in found), "".join(found))
+    async def read(self, key: str) -> str | None:
+        return next(iter(await self.perform("get", key, None)), None)
 
-    async def put(
-        self, key: str, body: bytes, *, context: str | None = None, **_quorum: int | None
-    ) -> Siblings:
-        """Writes the value only if the register still has the value that the client has read."""
-        await self.perform("cas", key, [context or None, body.decode()])
-        return Siblings((body,))
-
-    def close(self) -> None:
-        self.transport.close()
+    async def cas(self, key: str, old: str | None, new: str) -> None:
+        await self.perform("cas", key, [old, new])

@@ -5,6 +5,8 @@ Each world implements `Controlled`, which starts a node's process, sends it sign
 
 from __future__ import annotations
 
+from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.world import State
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -17,11 +19,6 @@ from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.process import Kill, Pause, ProcessFault, Restart, Resume, Stop, Throttle
-
-T = TypeVar("T")
-N = TypeVar("N", bound="Controlled")
-
-State = Literal["running", "paused", "dead"]
 
 Signal = Literal["KILL", "TERM", "STOP", "CONT"]
 
@@ -284,19 +281,3 @@ def _hits(nodes: Sequence[Controlled]) -> int | None:
     return sum(counted) if counted else None
 
 
-async def from_each(nodes: Iterable[N], ask: Callable[[N], Coroutine[Any, Any, T]]) -> dict[str, T]:
-    """Asks all nodes concurrently. Returns their answers by the names of the nodes."""
-    asked = {node.name: ask(node) for node in nodes}
-    return dict(zip(asked, await concurrently(asked.values()), strict=True))
-
-
-async def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Runs all coroutines concurrently and returns their results. If one fails, cancels the others and raises the error."""
-    tasks = [asyncio.ensure_future(each) for each in coroutines]
-    try:
-        return await asyncio.gather(*tasks)
-    except BaseException:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        raise

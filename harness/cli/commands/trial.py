@@ -167,7 +167,7 @@ async def perform(connection: DriverConnection, settings: Settings, guarantees: 
     workload, options = WORKLOADS[settings.workload], workload_options(settings)
     kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
     recorder = Recorder(kept, time.monotonic_ns)
-    client = workload.client(connection, 0, options)
+    client = workload.invoker(connection, 0, options)
     tried, succeeded = set[str](), set[str]()
     try:
         if workload.name in ("register", "set", "cas-register"):

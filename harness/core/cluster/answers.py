@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sunder.workloads.connection import Siblings, Value
 import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple, cast
@@ -9,8 +10,6 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from sunder.harness.common.errors import UsageError
-
-Value = int | str
 
 RETURNS: dict[str, tuple[Any, str]] = {
     "read": (Value | None, "a whole number, text or None"),
@@ -40,16 +39,6 @@ CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release",
 """Methods whose return value does not matter, unless it is False."""
 
 
-class Siblings(NamedTuple):
-    """What `read` returns if the database keeps concurrent values of a key, as Dynamo and Riak do."""
-
-    values: Sequence[Any]
-    """The values, in any order. Leave out tombstones."""
-    context: Any = None
-    """Whatever the database needs to replace exactly these values, such as a vector clock. The client's next `write` or
-    `delete` of the key gets it."""
-
-
 class WrongAnswer(UsageError):
     """A method returned something of the wrong type. `shown` is the answer as text."""
 
@@ -65,7 +54,8 @@ def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = 
     """
     if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
         try:
-            return Siblings(msgspec.convert(plain(answer.values), list[Value]), answer.context)
+            values = msgspec.convert(plain(answer.values), tuple[Value, ...])
+            return msgspec.structs.replace(answer, values=values)
         except (msgspec.ValidationError, RecursionError):
             raise _wrong_type(
                 method, arguments, answer, "siblings with a list of whole numbers or texts"

@@ -50,7 +50,7 @@ class Backup(Fault):
 
     async def inject(self, cluster: Cluster, node: Node) -> str:
         marker, empty, saved = await _marked(cluster)
-        content = await cluster.change(cluster.system.back_up)
+        content = await cluster.change(cluster.database.back_up)
         if content is None:
             raise ValueError("`back_up` returned nothing: return the backup, or the name of its file")
         if cluster.backup is not None and cluster.backup.changing is not None:
@@ -69,7 +69,7 @@ class Backup(Fault):
         if taken.changing is not None:
             await asyncio.wait([taken.changing], timeout=MARK_S)
             taken.changing.cancel()
-        await cluster.change(cluster.system.restore, taken.content)
+        await cluster.change(cluster.database.restore, taken.content)
         cluster.backup = None
         cluster.restored.append(taken)
 
@@ -108,7 +108,7 @@ async def _change(taken: Taken, marker: Marker) -> None:
 async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
     """Reads the marker of each restored backup through these nodes. Waits a while for nodes that lag behind."""
     clock = asyncio.get_running_loop()
-    end = clock.time() + cluster.system.formation_seconds
+    end = clock.time() + cluster.database.formation_seconds
 
     async def state(taken: Taken, node: str) -> str:
         if taken.marker is None:

@@ -1,12 +1,22 @@
-"""Tracks the running nodes of a user's database, and which of them is the leader."""
+"""`sunder.Cluster`: the running nodes of a database, the connections to them, and their leader."""
 
 from __future__ import annotations
 
+from pathlib import Path
+from functools import partial
+from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.cluster.formation import Formation
+from sunder.harness.core.cluster.members import Members
+from sunder.harness.core.database import Database
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import NodeControl, RunningWorld
+from sunder.history.op import READER
+from sunder.workloads.several import parts_of
 import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from contextvars import ContextVar
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -15,14 +25,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common import limits
 from sunder.harness.core.client import Client, Node, has_leader
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.worlds import processes
-from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.worlds.nodes.remote import write_file
 from sunder.workloads.connection import Definite, Indefinite
-
-if TYPE_CHECKING:
-    from sunder.harness.core.database import System
 
 CLOSE_S = 1.0
 LOOK_S = 0.25
@@ -34,33 +38,43 @@ CALM_S = 30.0
 LATE_S = 1.0
 """The time after which administrative requests go to other nodes, if a node does not answer. Clients may wait longer."""
 
+OPERATOR = "operator"
+"""The name of the caller in sunder's own requests."""
 
 _open = ContextVar[list[Client]]("open", default=[])  # noqa: B039  only functions outside of `call` share the default
 """The clients that the current call of a user's function has opened. Several functions may run at the same time."""
 
 
 class Cluster:
-    """The running nodes of a database. The methods `set_up` and `formed` of a `System` get this object.
+    """The running nodes of a database. The methods of a `Database` and of a `Fault` get this object.
 
     If the client has a method `leader`, sunder regularly asks every node which node leads. Nodes that do not answer are
     ignored. If the nodes name several leaders, the one that was named last counts, because a paused or isolated leader
     may not know that it was replaced.
     """
 
-    def __init__(
-        self,
-        running: Mapping[str, RunningNode],
-        client: type[Client],
-        *,
-        system: Any = None,
-        has_faults: bool = True,
-    ) -> None:
-        self.system: System = system
-        """The user's `sunder.System`."""
-        self.client = client
-        self._running = running
-        self._loop = asyncio.get_running_loop()
-        self._rest_s = REST_S if has_faults else CALM_S
+    world: RunningWorld
+
+    @classmethod
+    def open(cls, test: Test, folder: Path | None = None) -> Cluster:
+        """Prepares the nodes of a test. They start with `world.start`. `folder` is for their logs."""
+        cluster = cls(test)
+        cluster.world = test.world.open(cluster, folder)
+        return cluster
+
+    def __init__(self, test: Test) -> None:
+        self.database: Database = test.database
+        self.client = test.database.chosen_client
+        has_old_data = test.world.finds_running_nodes(self.database) or not self.database.isolated
+        self.suffix = f"-{int(time.time())}" if has_old_data else ""
+        """The suffix of all keys. It keeps a run from seeing the values of an earlier run."""
+        self.software: Mapping[str, str] = {}
+        """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
+        self.formation = Formation(self)
+        self.membership = Members(self)
+        self._drained: dict[Any, list[Any]] = {}
+        self._understood = set[str]()
+        self._has_begun = False
         self.backup: Any = None
         """The latest backup, until it is restored."""
         self.restored: list[Any] = []
@@ -80,24 +94,101 @@ class Cluster:
         self._problems: dict[str, str] = {}
         """Maps nodes to the reason why their latest answer names no leader."""
         self._mistake: UsageError | None = None
-        watched = running if has_leader(client) else ()
+        self._watching: list[asyncio.Task[None]] = []
+
+    @property
+    def test(self) -> Test:
+        return self.database.test
+
+    async def begin(self) -> None:
+        """Waits until the cluster has formed, and sets it up. The world calls this when all nodes accept requests.
+
+        Raises NodeProblem if the cluster does not form, or if `set_up` fails.
+        """
+        self._loop, self._has_begun = asyncio.get_running_loop(), True
+        watched = self.world.nodes if has_leader(self.client) else ()
         self._watching = [self._loop.create_task(self._watch(name)) for name in watched]
+        self.software = await self._find_software()
+        await self.formation.begin()
+
+    async def _find_software(self) -> Mapping[str, str]:
+        database = self.database
+        if database.software or self.test.world.simulated:
+            return database.software
+        if database.release:
+            return {database.name: Path(database.release).name}
+        found = await concurrently(self.running(node).software(database.packages) for node in self.world.nodes)
+        return {name: version for each in found for name, version in each.items()}
+
+    async def explain_obstacle(self, node: Node) -> str:
+        """Returns why a client cannot connect to a node, or "" if it can."""
+        with closing(self.connection_to(lambda _: node)) as connection:
+            return await connection.ready()
+
+    async def is_standby(self, name: str) -> bool:
+        """Whether a node may refuse connections, because it runs and another node leads."""
+        if self.database.standbys_serve:
+            return False
+        if not self._has_begun:  # no leader is known yet, and `formed` waits for one
+            return True
+        return self.leader_name not in ("", name) and await self.running(name).state() != "dead"
+
+    # Connections
+
+    def open_connection(self, workload: str, node: str, process: str) -> DriverConnection:
+        """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
+        test, share = self.test, self.client.follow_leader
+        find: Callable[[str], Node] = self.node
+        # After an operation without an answer, the client continues under a new process number, but with the same node.
+        number = int(process) % test.concurrency if process.isdecimal() else None
+        if process.startswith(f"{READER}-"):
+            share = "none"
+        elif test.world.has_service:
+            share, find = "none", self.service
+        elif share == "half" and number is not None:
+            share = "none" if number // len(self.world.nodes) % 2 else "all"
+            node = self.world.nodes[number % len(self.world.nodes)]
+        # A worker has a connection for each of its workloads, and each connection needs a number of its own.
+        workloads = [part.name for part in parts_of(test.workload)]
+        first = test.concurrency * (workloads.index(workload) if workload in workloads else 0)
+        return DriverConnection(
+            self.client if number is None else self.world.host(self.client),
+            (lambda _: find(node)) if share == "none" else self.followed,
+            partial(self.world.transport, client=process),
+            workload=workload,
+            drained=self._drained,
+            understood=self._understood,
+            suffix=self.suffix,
+            number=None if number is None else first + number,
+        )
+
+    def connection_to(self, choose: Callable[[Node | None], Node | None], workload: str = "") -> DriverConnection:
+        """Returns a connection for sunder's own requests, which are not in the history."""
+        connect = partial(self.world.transport, client=OPERATOR)
+        return DriverConnection(self.client, choose, connect, workload=workload, suffix=self.suffix)
+
+    @property
+    def clients_use_every_node(self) -> bool:
+        """Whether each node serves some of the clients, because neither the leader nor a service gets all of them."""
+        return self.client.follow_leader != "all" and not self.test.world.has_service
+
+    # Nodes
 
     @property
     def nodes(self) -> tuple[Node, ...]:
         """All nodes, with their current addresses."""
-        return tuple(map(self.node, self._running))
+        return tuple(map(self.node, self.world.nodes))
 
     def node(self, name: str) -> Node:
         """Returns the node with its current address."""
-        return Node(name, *self._running[name].endpoint)
+        return Node(name, *self.world.endpoint(name))
 
     def service(self, name: str) -> Node:
         """Returns the address at which clients on this node's machine reach the database's service.
 
         Returns the address of the node if there is no service.
         """
-        port = self._running[name].service_port
+        port = self.running(name).service_port
         return Node(name, "127.0.0.1", port) if port else self.node(name)
 
     @property
@@ -106,9 +197,9 @@ class Cluster:
         members = (each for each in self.nodes if each.name not in self.unusable)
         return tuple(sorted(members, key=lambda each: each.name in self._late))
 
-    def running(self, name: str) -> RunningNode:
+    def running(self, name: str) -> NodeControl:
         """Returns the object that controls the process and the machine of this node."""
-        return self._running[name]
+        return self.world.node(name)
 
     @property
     def leader(self) -> Node | None:
@@ -117,6 +208,11 @@ class Cluster:
             raise self._mistake
         named = (leader for node, leader in reversed(self._named.items()) if node not in self._silent)
         return next(map(self.node, named), None)
+
+    @property
+    def leader_name(self) -> str | None:
+        """The name of the leader, or "" if it is unknown. None if the database cannot say which node leads."""
+        return self.database.find_leader(self) if self.database.knows_leader() else None
 
     @property
     def missing_leader(self) -> str:
@@ -147,7 +243,7 @@ class Cluster:
     async def _watch(self, name: str) -> None:
         """Repeatedly asks a node which node leads."""
         try:
-            async with aclosing(DriverConnection(self.client, lambda _: self.node(name))) as connection:
+            async with aclosing(self.connection_to(lambda _: self.node(name))) as connection:
                 while True:
                     waiting = self._loop.call_later(LATE_S, self._late.add, name)
                     try:
@@ -159,7 +255,7 @@ class Cluster:
                     finally:
                         waiting.cancel()
                     rests = self.client.follow_leader == "none" and self.leader is not None
-                    await asyncio.sleep(self._rest_s if rests else LOOK_S)
+                    await asyncio.sleep((REST_S if self.test.families else CALM_S) if rests else LOOK_S)
         except UsageError as mistake:
             self._mistake = mistake
 
@@ -168,7 +264,7 @@ class Cluster:
         self._silent.discard(name)
         self._late.discard(name)
         host = str(answer).rpartition(":")[0]  # many databases also name a port
-        known = (each for each, node in self._running.items() if {answer, host} & {each, node.address})
+        known = (each for each in self.world.nodes if {answer, host} & {each, self.running(each).address})
         leader = name if answer is True else next(known, "")
         self._problems.pop(name, None)
         if answer and not leader:
@@ -177,6 +273,8 @@ class Cluster:
             # Other threads may read the dict, so replace it instead of changing it.
             others = {node: named for node, named in self._named.items() if node != name}
             self._named = {**others, name: leader} if leader else others
+
+    # What hooks can do
 
     def connect(self, node: Node | None = None) -> Any:
         """Returns an open client of this node. By default, the node is the leader, or another member if the leader is
@@ -189,7 +287,9 @@ class Cluster:
         leader = self.leader
         if leader and (leader.name in self._late or leader not in self.members):
             leader = None  # the other nodes may not know yet that it is dead
-        opened = client.open(node or leader or [*self.members, *self.nodes][0])
+        node = node or leader or [*self.members, *self.nodes][0]
+        client.transport = self.world.transport(node.name, client=OPERATOR)
+        opened = client.open(node)
         return _after(opened, client) if inspect.isawaitable(opened) else client
 
     def run(self, node: Node, *command: str) -> Any:
@@ -201,17 +301,17 @@ class Cluster:
 
     def write(self, node: Node, path: str, content: bytes) -> Any:
         """Writes a file on the node. In an `async` method, await the result."""
-        return self._result(write_file(self._running[node.name].remote, path, content))
+        return self._result(self.running(node.name).write(path, content))
 
     def stop(self, node: Node) -> Any:
         """Kills the node's processes. Its files stay. In an `async` method, await the result."""
-        return self._result(processes.kill([self._running[node.name]], time.monotonic_ns))
+        return self._result(self.running(node.name).kill())
 
     def start(self, node: Node) -> Any:
         """Starts the node again after `stop`, but does not wait until it serves clients. In an `async` method, await the
         result.
         """
-        return self._result(self._running[node.name].launch())
+        return self._result(self.running(node.name).launch())
 
     def _result(self, running: Coroutine[Any, Any, Any]) -> Any:
         try:
@@ -221,7 +321,7 @@ class Cluster:
         return running
 
     async def _output(self, node: Node, command: Sequence[str]) -> str:
-        reply = await self._running[node.name].execute(command)
+        reply = await self.running(node.name).execute(command)
         if reply.status:
             raise RuntimeError(f"`{' '.join(command)}` failed on {node.name}: {reply.output.strip()[-500:]}")
         return reply.output
@@ -231,13 +331,20 @@ class Cluster:
         opened: list[Client] = []
         before = _open.set(opened)
         try:
-            return await _called(function, self, *arguments)
+            return await self._run(function, self, *arguments)
         finally:
             _open.reset(before)
             while opened:
                 with suppress(Exception):
                     async with asyncio.timeout(CLOSE_S):
-                        await _called(opened.pop().close)
+                        await self._run(opened.pop().close)
+
+    async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        if inspect.iscoroutinefunction(function):
+            return await function(*arguments)
+        if self.test.world.simulated:  # a thread would not be deterministic
+            return function(*arguments)
+        return await limits.in_thread(None, function, *arguments)
 
     async def change(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Like `call`, but runs only one function at a time.
@@ -252,12 +359,12 @@ class Cluster:
 
     async def _change(self, function: Callable[..., Any], *arguments: Any) -> Any:
         if not self._watching:
-            late = await processes.from_each(self._running.values(), _is_late)
+            late = await from_each(map(self.running, self.world.nodes), _is_late)
             self._late = {name for name, is_late in late.items() if is_late}
         return await self.call(function, *arguments)
 
 
-async def _is_late(node: RunningNode) -> bool:
+async def _is_late(node: NodeControl) -> bool:
     """Whether a node does not serve clients within LATE_S."""
     with suppress(TimeoutError, NodeProblem):
         async with asyncio.timeout(LATE_S):
@@ -268,9 +375,3 @@ async def _is_late(node: RunningNode) -> bool:
 async def _after(opened: Awaitable[Any], client: Client) -> Client:
     await opened
     return client
-
-
-async def _called(function: Callable[..., Any], *arguments: Any) -> Any:
-    if inspect.iscoroutinefunction(function):
-        return await function(*arguments)
-    return await limits.in_thread(None, function, *arguments)

@@ -1,7 +1,11 @@
-"""`sunder.Client`: how clients talk to a database, written with the database's ordinary Python driver."""
+"""Calls the methods of a `sunder.Client` for a workload: connects, limits the time, and checks the answers."""
 
 from __future__ import annotations
 
+from sunder.workloads.connection import Value
+from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
+from sunder.harness.core.transport import Transport
+from sunder.workloads.connection import Definite, Indefinite, Siblings
 import asyncio
 import contextlib
 import inspect
@@ -22,16 +26,9 @@ from msgspec.structs import replace
 from sunder.checkers.models import MODELS
 from sunder.harness.common.options import Option, declared, option
 from sunder.harness.common.errors import UsageError
-from sunder.workloads.connection import Siblings as Returned
 from sunder.harness.core.cluster.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.core.properties import Property, Violated
 from sunder.history.op import GARBLED, NO_CONNECTION
-from sunder.workloads.body import Body, encode, id_of
-from sunder.workloads.connection import Definite, Indefinite, Siblings
-
-METHODS = {"get": "read", "put": "write"}
-"""Maps operations of the workloads to methods of the client, if the names differ."""
-
 
 EMPTY_AT_FIRST = frozenset(
     {"register", "set", "cas-register", "counter", "append", "wr", "long-fork", "watch"}
@@ -40,15 +37,8 @@ EMPTY_AT_FIRST = frozenset(
 errors."""
 
 
-SHARES = ("none", "half", "all")
-"""The possible values of `Client.follow_leader`."""
-
-
 UNCHANGED = "changed nothing"
 """If a client's method returns False, the error of the operation ends with these words."""
-
-_NUMBERS = count(10_000)
-"""The numbers of clients that do not belong to a worker, such as those that look for the leader."""
 
 POLL_S = 0.05
 CLOSE_S = 1.0
@@ -62,146 +52,6 @@ class Unreadable(Indefinite):
     """The method of a property stumbled over what a node had answered."""
 
 
-class Node(NamedTuple):
-    """One node of the database, as clients see it."""
-
-    name: str
-    """The name of the node, such as `n1`."""
-    address: str
-    """The host name or IP address at which clients reach the node."""
-    port: int
-    """The port for clients."""
-
-
-class Client:
-    """A client of the database. Each worker has its own client, connected to one node.
-
-    Write `open`, and a method for each operation that the database has. These methods decide which workloads can
-    run (`sunder docs your-database`):
-
-        read(key)                  returns the value, or None
-        write(key, value)
-        delete(key)
-        cas(key, old, new)         returns False if the value was not `old`
-        add(key, amount)           `read` then returns the sum
-        txn(operations)            returns the operations with the values that were read
-        enqueue(key, message)
-        dequeue(key)               returns a message, or None
-        send(partition, record)    returns the offset of the record
-        poll(offsets)              returns [partition, offset, record] for all records from these offsets on
-        acquire(key)               returns the fencing token if there is one, or False
-        release(key, token)        or without the token
-        watch(key, position)       returns [position, value] for all changes of the key after this position
-        generate()                 returns a new id
-        leader()                   returns whether this node leads, or the name or address of the leader
-
-    If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
-    argument with the name `context`.
-
-    Plain methods run in a separate thread, `async` methods on the event loop. If a method raises an exception that
-    `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,
-    and the client connects again.
-    """
-
-    definite: ClassVar[type[Exception] | tuple[type[Exception], ...]] = ()
-    """The exceptions after which an operation certainly had no effect. After a ConnectionError, the client
-    reconnects."""
-    port: ClassVar[int] = 0
-    """The port of the database, if its `System` does not set one."""
-    timeout_seconds: ClassVar[float] = 5.0
-    """The time limit for an operation. If there is no answer by then, the outcome of the operation is unknown."""
-    promises: ClassVar[Mapping[str, Any]] = {}
-    """What the database promises to this client, as in `System.promises`."""
-    system: ClassVar[str] = ""
-    """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
-    options: ClassVar[Mapping[str, Option]] = {}
-    """The attributes that are declared with `sunder.option`. Users can change them with `--option NAME=VALUE`.
-
-    A class can also list options here, such as `options = {"reads": ("quorum", "one")}`. The first value is the default."""
-
-    follow_leader: ClassVar[str] = "none"
-    """How many clients connect to the leader, as some drivers do: `none`, `half` or `all`.
-
-    Each of the other clients stays connected to one node, to test the answers of replicas and of replaced leaders.
-    """
-
-    number: int = 0
-    """The number of this client, which no other client has. It stays the same when the client connects again, so you can
-    build names from it, such as a client id for MQTT. After a timeout, the old connection may stay open for a while."""
-    hold_seconds: float = 0
-    """How long the current operation should keep its transaction open. If a run has `--hold`, sunder chooses this time
-    at random."""
-    load: Any = None
-    """The order and the shares of the operations. By default, the workload chooses them.
-
-    Either a dict with the share of each operation, such as `{"enqueue": 3, "dequeue": 1}`, or a method that sunder
-    calls before each operation. The method gets a `sunder.Now`. It returns a dict with shares, the name of one
-    operation, an operation with its key and value, or None to wait. sunder calls the method on a separate client
-    without a connection.
-    """
-
-    def __init_subclass__(cls) -> None:
-        if isinstance(listed := vars(cls).get("options"), dict):
-            del cls.options
-            for name, given in cast("dict[str, Any]", listed).items():
-                values = (
-                    cast("Sequence[Any]", given) if given and isinstance(given, tuple | list) else (given,)
-                )
-                setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
-        options = declared(cls)
-        if inspect.isclass(cls.definite):
-            cls.definite = (cls.definite,)
-        check_attributes(cls, Client)
-        if not all(map(inspect.isclass, cls.definite)):
-            raise UsageError(
-                f"{cls.__name__} has definite = {cls.definite!r}, but it must list exception classes"
-            )
-        if cls.follow_leader not in SHARES or (cls.follow_leader != "none" and not has_leader(cls)):
-            raise UsageError(
-                f"{cls.__name__} has follow_leader = {cls.follow_leader!r}: use {', '.join(SHARES)}, and write a method `leader`"
-            )
-        if has_leader(cls):
-            shares = dict.fromkeys((cls.follow_leader, *SHARES))
-            each = option("clients that connect to the leader", *shares)
-            options["follow_leader"] = replace(each, name="follow_leader", field="follow_leader")
-        cls.options = {**cls.options, **options}
-
-    def __new__(cls, *_: Any, **__: Any) -> Self:
-        client = super().__new__(cls)
-        client.number = next(_NUMBERS)
-        return client
-
-    def open(self, node: Node) -> Any:
-        """Connects to the node. If this raises an exception, the operation counts as failed."""
-
-    def close(self) -> Any:
-        """Closes the connection. By default, closes everything that `open` has stored in this object."""
-        for each in vars(self).values():
-            if callable(getattr(each, "close", None)):
-                with contextlib.suppress(Exception):
-                    each.close()
-
-
-KINDS: dict[type, tuple[Any, str]] = {
-    int: (int, "a whole number"),
-    float: ((int, float), "a number"),
-    str: (str, "text"),
-    tuple: (tuple, "a tuple, such as ('a',)"),
-    dict: (dict, "a dict"),
-}
-"""The types of values that users may set for an attribute, and a text that describes them. The key is the type of the
-attribute's default."""
-
-
-def check_attributes(cls: type, base: type) -> None:
-    """Raises UsageError if a user's class sets an attribute of `base` to a value of the wrong type."""
-    for name in vars(cls).keys() - {"__doc__"}:
-        usual: object = inspect.getattr_static(base, name, None)
-        accepted, wanted = KINDS.get(type(usual), (object, ""))
-        if not isinstance(vars(cls)[name], (accepted, property)):
-            raise UsageError(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
-
-
 class DriverConnection:
     """Implements the protocols Operations and Connection of sunder.workloads.connection with a user's `Client`."""
 
@@ -209,6 +59,7 @@ class DriverConnection:
         self,
         kind: type[Client],
         choose: Callable[[Node | None], Node | None],
+        connect: Callable[[str], Transport] | None = None,
         *,
         workload: str = "",
         drained: dict[Any, list[Any]] | None = None,
@@ -217,7 +68,7 @@ class DriverConnection:
         number: int | None = None,
     ) -> None:
         """`choose` decides which node gets the next request. It receives the node that the client is connected to, and
-        returns None if no node can be used.
+        returns None if no node can be used. `connect` makes the client's `transport` to a node.
 
         All connections of a run share the objects `drained` and `understood`. `drained` keeps the messages that an
         interrupted `drain` has already taken, so that the next `drain` can return them. `understood` contains the
@@ -226,12 +77,14 @@ class DriverConnection:
         """
         self.hold_ns = 0
         self._workload = workload
-        self._compares = workload == "set"
-        self._contexts = takes_context(kind, "write")
+        self._contexts = takes(kind, "write", "context")
+        self._compares = workload == "set" and not self._contexts
+        self._connect = connect
+        self._transport: Transport | None = None
         self._drained = {} if drained is None else drained
         self._understood = set[str]() if understood is None else understood
         self._suffix = suffix if workload in EMPTY_AT_FIRST or workload in MODELS else ""
-        self._number = next(_NUMBERS) if number is None else number
+        self._number = next(NUMBERS) if number is None else number
         self._kind = kind
         self._choose = choose
         self._client: Client | None = None
@@ -277,6 +130,8 @@ class DriverConnection:
         if self._workload in MODELS:  # the user's model defines these operations and their results
             sent = with_suffix("", arguments, self._suffix)
             return modelled(f, sent, await self._ask(f, *sent))
+        if hasattr(self._kind, "perform"):
+            return await self._ask("perform", f, key, value)
         match f:
             case "get":
                 return [*(await self._read(key)).values]
@@ -312,9 +167,11 @@ class DriverConnection:
         kept.clear()
         return taken
 
-    async def _call(self, method: str, *arguments: Any) -> Any:
+    async def _call(self, method: str, *arguments: Any, **wishes: int | None) -> Any:
+        """Calls a method, and checks its answer. Passes those `wishes`, such as quorums, that the method takes."""
         sent = with_suffix(method, arguments, self._suffix)
-        answer = self._read_answer(method, sent, await self._ask(method, *sent))
+        taken = {name: v for name, v in wishes.items() if v is not None and takes(self._kind, method, name)}
+        answer = self._read_answer(method, sent, await self._ask(method, *sent, **taken))
         if answer is False:
             raise Definite(f"`{method}` {UNCHANGED}")
         if method == "txn":
@@ -335,7 +192,7 @@ class DriverConnection:
             if method != "read" or self._workload == "counter":
                 raise Indefinite(str(problem).partition(": change")[0]) from None
             return problem.shown  # no client has written this text, so the checkers will report it
-        if isinstance(answer, Returned) and not self._contexts:
+        if isinstance(answer, Siblings) and not self._contexts:
             raise UsageError(
                 f"`{method}` returned siblings, but no write could replace them: write `def write(self, key, value, context)`"
             )
@@ -343,18 +200,20 @@ class DriverConnection:
             self._understood.add(method)
         return answer
 
-    async def _ask(self, method: str, *arguments: Any) -> Any:
+    async def _ask(self, method: str, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
         client = await self._opened()
         client.hold_seconds = self.hold_ns / 1e9
         try:
-            return await self._run(getattr(client, method), *arguments)
+            return await self._run(getattr(client, method), *arguments, **keywords)
+        except (Definite, Indefinite):
+            raise
         except client.definite as problem:
             if isinstance(problem, ConnectionError):
                 self.close()
                 raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from None
             raise Definite(describe(problem)) from None
-        except Exception as problem:
+        except (TimeoutError, *client.indefinite) as problem:
             self.close()
             raise Indefinite(describe(problem)) from problem
         except BaseException:
@@ -364,7 +223,7 @@ class DriverConnection:
     @property
     def deletes(self) -> bool:
         # Without a context, a delete would also remove siblings that its client has not read.
-        return hasattr(self._kind, "delete") and takes_context(self._kind, "delete") == self._contexts
+        return hasattr(self._kind, "delete") and takes(self._kind, "delete", "context") == self._contexts
 
     async def ready(self) -> str:
         """Tries to connect. Returns "" if this succeeds, otherwise the reason why it failed.
@@ -393,43 +252,42 @@ class DriverConnection:
         if line := _wrong_line(cause, self._kind):
             raise UsageError(f"`{method}` cannot work: {describe(cause)} ({line})") from None
 
-    async def _read(self, key: str) -> Returned:
-        found = await self._call("read", key)
-        return found if isinstance(found, Returned) else Returned([] if found is None else [found])
+    async def _read(self, key: str, **quorum: int | None) -> Siblings:
+        found = await self._call("read", key, **quorum)
+        return found if isinstance(found, Siblings) else Siblings(() if found is None else (found,))
 
-    async def get(self, key: str, **_quorum: int | None) -> Siblings:
-        found = await self._read(key)
-        if self._compares:  # the context is the value that a compare-and-set expects
-            found = Returned(found.values, "".join(map(str, found.values)))
-        return _siblings(found)
+    async def get(self, key: str, **quorum: int | None) -> Siblings:
+        found = await self._read(key, **quorum)
+        # Without contexts, a set changes by compare-and-set. The context is then the value that the write expects.
+        return Siblings(found.values, "".join(map(str, found.values))) if self._compares else found
 
-    async def put(self, key: str, body: bytes, *, context: Any = None, **_quorum: int | None) -> Siblings:
-        id = id_of(body)
-        value = id if isinstance(id, int) and body == encode(Body(id)) else body.decode()
+    async def put(self, key: str, value: Value, *, context: Any = None, **wishes: int | None) -> Siblings:
+        if self._contexts:
+            return await self._replace("write", key, value, context, **wishes)
         if self._compares and context is not None:
             await self._call("cas", key, context or None, value)
-        elif self._contexts:
-            return await self._replace("write", key, value, context)
         else:
-            await self._call("write", key, value)
-        return Siblings((body,))
+            await self._call("write", key, value, **wishes)
+        return Siblings((value,))
 
-    async def delete(self, key: str, *, context: Any, **_quorum: int | None) -> Siblings:
+    async def delete(self, key: str, *, context: Any, **quorum: int | None) -> Siblings:
         if self._contexts:
-            return await self._replace("delete", key, context)
-        await self._call("delete", key)
+            return await self._replace("delete", key, context, **quorum)
+        await self._call("delete", key, **quorum)
         return Siblings()
 
-    async def _replace(self, method: str, *arguments: Any) -> Siblings:
+    async def _replace(self, method: str, *arguments: Any, **wishes: int | None) -> Siblings:
         """Writes or deletes with a context. The client may return the values that the key has afterwards."""
-        answer = await self._call(method, *arguments)
-        return _siblings(answer) if isinstance(answer, Returned) else Siblings(shown=False)
+        answer = await self._call(method, *arguments, **wishes)
+        return answer if isinstance(answer, Siblings) else Siblings(shown=False)
 
     def close(self) -> None:
         """Closes the connection, but does not wait until it is closed. The next operation opens a new one."""
         client, self._client, self._connected = self._client, None, None
         if client is None:
             return
+        if self._transport is not None:
+            self._transport.close()
         if inspect.iscoroutinefunction(client.close):
             self._closing = asyncio.get_running_loop().create_task(client.close())
             self._closing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
@@ -447,11 +305,13 @@ class DriverConnection:
             await asyncio.wait([self._closing], timeout=CLOSE_S)
 
     async def _opened(self) -> Client:
-        node = await self._next_node()
+        node = self._choose(self._connected) or await self._await_node()
         if self._client is None or node != self._connected:
             self.close()
             self._client, self._connected = self._kind(), node
             self._client.number = self._number
+            if self._connect is not None:
+                self._client.transport = self._transport = self._connect(node.name)
             try:
                 await self._run(self._client.open, node)
             except BaseException as problem:
@@ -461,44 +321,31 @@ class DriverConnection:
                 raise
         return self._client
 
-    async def _next_node(self) -> Node:
+    async def _await_node(self) -> Node:
         """Waits until there is a node to connect to. Most database drivers do the same while there is no leader."""
         try:
-            async with asyncio.timeout(self._kind.timeout_seconds):
+            async with asyncio.timeout(self._kind.timeout_seconds or None):
                 while (node := self._choose(self._connected)) is None:
                     await asyncio.sleep(POLL_S)
                 return node
         except TimeoutError:
             raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
 
-    async def _run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        called = function(*arguments) if inspect.iscoroutinefunction(function) else None
+    async def _run(self, function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        if inspect.iscoroutinefunction(function):
+            called = function(*arguments, **keywords)
+        else:
+            called = self._thread.run(partial(function, *arguments, **keywords))
+        if not self._kind.timeout_seconds:
+            return await called
         limit = asyncio.timeout(self._kind.timeout_seconds + self.hold_ns / 1e9)
         try:
             async with limit:
-                return await (called or self._thread.run(function, *arguments))
+                return await called
         except TimeoutError:
             if limit.expired():
                 raise TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s") from None
             raise
-
-
-def takes_context(kind: type[Client], method: str) -> bool:
-    """Whether a method of the client takes the context of a read, as in stores that keep siblings."""
-    found = getattr(kind, method, None)
-    return callable(found) and "context" in inspect.signature(found).parameters
-
-
-def _siblings(answer: Returned) -> Siblings:
-    """Returns the siblings as workloads expect them. They are sorted, so that the answers of nodes can be compared."""
-    values = sorted(answer.values, key=str)
-    bodies = (encode(Body(value)) if isinstance(value, int) else value.encode() for value in values)
-    return Siblings(tuple(bodies), answer.context)
-
-
-def has_leader(kind: type[Client]) -> bool:
-    """Whether clients can say which node leads."""
-    return callable(getattr(kind, "leader", None))
 
 
 def hide_messages() -> None:
@@ -531,12 +378,12 @@ class _Thread:
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
         self._started = False
 
-    async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
+    async def run(self, function: Callable[[], Any]) -> Any:
         if not self._started:
             self._started = True
             threading.Thread(target=self._work, name="client", daemon=True).start()
         done = Future[Any]()
-        self._calls.put((done, partial(function, *arguments)))
+        self._calls.put((done, function))
         return await asyncio.wrap_future(done)
 
     def end(self, close: Callable[[], Any]) -> None:
@@ -587,11 +434,3 @@ def _wrong_line(problem: BaseException | None, client: type[Client]) -> str:
     return f"{Path(file).name}, line {last.lineno}" if last.filename == file else ""
 
 
-def describe(problem: BaseException) -> str:
-    """Returns one line of text that describes an exception.
-
-    >>> describe(KeyError("k1")), describe(ValueError())
-    ("KeyError: 'k1'", 'ValueError')
-    """
-    text = " ".join(str(problem).split())[:200]
-    return f"{type(problem).__name__}: {text}" if text else type(problem).__name__

@@ -1,7 +1,9 @@
-"""`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
+"""Injects and heals a `sunder.Fault`, and proves both with its method `observe`."""
 
 from __future__ import annotations
 
+from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
+from sunder.harness.common.tasks import from_each
 import asyncio
 import re
 import shlex
@@ -13,12 +15,10 @@ from typing import Any, ClassVar, Literal
 
 import msgspec
 
-from sunder.harness.config.fault_text import SERIES
 from sunder.harness.common.options import Option, declared
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.client import Node, describe
-from sunder.harness.worlds.processes import states
 from sunder.harness.core.world import Unsupported
 from sunder.nemeses import custom
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
@@ -30,80 +30,9 @@ OBSERVATIONS_MAX = 3
 """How often to repeat `observe` before a fault, while its value changes."""
 
 
-class Fault:
-    """A fault of your own. Write `inject`, and if the fault lasts, `heal`.
-
-    Each of `inject`, `heal` and `observe` is a shell command that runs on the node, or a method. In a command, $NODE,
-    $ADDRESS and $PORT describe the node.
-    """
-
-    name: ClassVar[str] = ""
-    """The name for `--nemesis` and in schedules. By default, the name of the class, such as `read-only` for `ReadOnly`."""
-    effect_seconds: ClassVar[float] = 5.0
-    """The maximum time from `inject` or `heal` until `observe` returns a different value."""
-    call_seconds: ClassVar[float] = 30.0
-    """The maximum time of one call of `inject`, `heal` or `observe`."""
-    affects: ClassVar[Literal["links", "processes", "database"]] = "database"
-    """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
-    reverts: ClassVar[bool] = True
-    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
-    world: ClassVar[str] = ""
-    """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
-    options: ClassVar[Mapping[str, Option]] = {}
-    """The attributes that are declared with `sunder.option`. The seed chooses one of their values for each fault."""
-
-    def __init_subclass__(cls) -> None:
-        cls.options = {**cls.options, **declared(cls)}
-        if "name" not in vars(cls):
-            cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
-
-    def inject(self, cluster: Cluster, node: Node) -> Any:
-        """Injects the fault into the node.
-
-        If the fault has no `observe`, `inject` must return evidence that the fault took effect, such as the new leader.
-        """
-        raise NotImplementedError
-
-    def heal(self, cluster: Cluster, node: Node) -> Any:
-        """Ends the fault. Also called on nodes without the fault, and again after an error."""
-
-    observe: Any = None
-    """Returns what the fault changes, such as a setting of the node. If this changes, the fault took effect."""
-
-
-CUSTOM_FAULTS: dict[str, type[Fault]] = {}
-"""The faults that users have defined, by name."""
-
-
-def add(fault: type[Fault], source: str) -> None:
-    """Adds a user's fault. Raises UsageError if it has no `inject`, or if its name is already taken."""
-    own = {name for name, each in CUSTOM_FAULTS.items() if each.__module__.startswith("sunder.harness.")}
-    if fault.name in (*FAMILIES, *FAULTS, *SERIES, *own):
-        raise UsageError(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
-    if fault.inject is Fault.inject:
-        raise UsageError(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
-    CUSTOM_FAULTS[fault.name] = fault
-    description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
-    choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}
-    instant = fault.heal is Fault.heal
-    FAMILY[fault.name] = custom.family(fault.name, description, choices, fault.affects, instant=instant)
-
-
-def command_that_heals(name: str, node: Node) -> str | None:
-    """Returns the shell command that ends a fault. Returns "" if none is needed, and None if Python code ends it."""
-    heal: Any = CUSTOM_FAULTS[name].heal
-    if CUSTOM_FAULTS[name].world:
-        return ""
-    return _command(heal, node) if isinstance(heal, str) else "" if heal is Fault.heal else None
-
-
-def _command(text: str, node: Node) -> str:
-    return f"NODE={shlex.quote(node.name)} ADDRESS={node.address} PORT={node.port}; {text}"
-
-
-async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[], int]) -> Evidence:
+async def inject_custom(fault: Custom | EndCustom, cluster: Cluster) -> Evidence:
     """Injects or ends a user's fault. Raises Unsupported if its code is not loaded, or if its options are wrong."""
-    kind = CUSTOM_FAULTS.get(fault.family)
+    kind, now_ns = CUSTOM_FAULTS.get(fault.family), cluster.world.now_ns
     if kind is None:
         raise Unsupported(
             f"the code of the fault {fault.family!r} is not loaded: name its file with --plugin"
@@ -163,7 +92,8 @@ async def _end(fault: EndCustom, calls: _Calls, now_ns: Callable[[], int]) -> Ev
     # affects processes, `heal` may have to start them.
     heals_dead = calls.own.world or calls.own.affects == "processes"
     asked = [] if heals_dead else [*running.values()]
-    dead = {name for name, state in (await states(asked)).items() if state == "dead"}
+    states = await from_each(asked, lambda node: node.state())
+    dead = {name for name, state in states.items() if state == "dead"}
     calls.nodes = [node for node in calls.nodes if node.name not in dead]
     before, _ = await calls.of("observe") if calls.own.reverts else ({}, {})
     _, errors = await calls.of("heal")
@@ -246,4 +176,4 @@ class _Calls:
 
 
 def _run(text: str, cluster: Cluster, node: Node) -> str:
-    return cluster.run(node, "sh", "-c", _command(text, node)).strip()
+    return cluster.run(node, "sh", "-c", with_variables(text, node)).strip()

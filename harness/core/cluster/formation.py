@@ -1,8 +1,9 @@
-"""Waits until the cluster of a user's database has formed, sets it up, and proves that its nodes share their data."""
+"""Waits until the cluster of a database has formed, sets it up, and proves that its nodes share their data."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
@@ -12,8 +13,7 @@ from typing import TYPE_CHECKING, Any
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster import sockets as connections
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
@@ -25,9 +25,13 @@ from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
 
 if TYPE_CHECKING:
-    from sunder.harness.core.database import System
+    from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.database import Database
 
 POLL_S = 0.1
+
+UNFORMED_SECONDS = 5.0
+"""How long to wait for a leader before calling `set_up`. Some clusters have no leader until `set_up` forms them."""
 
 SET_UP_SECONDS = 30.0
 """How long to repeat `set_up` while it fails."""
@@ -58,29 +62,40 @@ HOPELESS = (*MISTAKES, UsageError)
 @dataclass
 class Formation:
     cluster: Cluster
-    unformed_seconds: float
-    """How long to wait for the cluster to form before `set_up` is called."""
+    first: Formed | None = None
+    """What showed before the run that the nodes share their data. None until then, or if clients do not test this."""
     problem: str = ""
     """The reason why the cluster has not formed yet. Empty if the reason is not known."""
 
     @property
-    def system(self) -> System:
-        return self.cluster.system
+    def database(self) -> Database:
+        return self.cluster.database
 
     async def begin(self) -> None:
-        """Waits until the cluster has formed, calls `set_up`, and waits until a node answers.
+        """Waits until the cluster has formed, calls `set_up`, and proves that the nodes share their data.
 
-        Raises NodeProblem if `set_up` fails.
+        Raises NodeProblem if the cluster does not form in time, or if `set_up` fails.
         """
-        with explained(self.system.name, lambda: self.problem.removeprefix("; ")):
-            await self._set_up()
-        await self._first_read()
-        await self._check_properties()
+        database = self.database
+        try:
+            async with asyncio.timeout(database.start_seconds):
+                with explained(database.name, lambda: self.problem.removeprefix("; ")):
+                    await self._set_up()
+                if database.read_every_node:
+                    await self._first_read()
+                await self._check_properties()
+        except TimeoutError:
+            raise NodeProblem(
+                f"{database.name} was not ready after {database.start_seconds:g} s{self.problem}: read the nodes' logs, or increase "
+                "`start_seconds`"
+            ) from None
+        if database.read_every_node:
+            self.first = await self.prove()
 
     async def formed(self) -> bool:
         try:
-            async with asyncio.timeout(self.system.restart_seconds):
-                formed = bool(await self.cluster.call(self.system.formed))
+            async with asyncio.timeout(self.database.restart_seconds):
+                formed = bool(await self.cluster.call(self.database.formed))
         except UsageError:
             raise
         except Exception as raised:  # an exception means that the cluster has not formed yet
@@ -96,7 +111,7 @@ class Formation:
         Raises NodeProblem if it still fails after SET_UP_SECONDS, or at once if the method's own code is wrong.
         """
         clock = asyncio.get_running_loop()
-        early, end = clock.time() + self.unformed_seconds, 0.0
+        early, end = math.inf if self.database.defines("formed") else clock.time() + UNFORMED_SECONDS, 0.0
         is_set_up, failed = False, ""
         while True:
             formed = await self.formed()
@@ -104,13 +119,13 @@ class Formation:
                 end, failed = clock.time() + SET_UP_SECONDS, ""
             if not is_set_up and (formed or clock.time() > early):
                 try:
-                    await self.cluster.call(self.system.set_up)
+                    await self.cluster.call(self.database.set_up)
                     is_set_up, failed = True, ""
                 except Exception as raised:
                     # Report the first error. Later errors may only be its consequences, such as "table exists already".
                     failed = failed or describe(raised)
                     if formed and (isinstance(raised, MISTAKES) or clock.time() >= end):
-                        raise NodeProblem(f"`set_up` of {self.system.name} failed: {failed}") from raised
+                        raise NodeProblem(f"`set_up` of {self.database.name} failed: {failed}") from raised
             if formed and is_set_up:
                 return
             self.problem += failed and f"; `set_up` failed: {failed}"
@@ -119,12 +134,12 @@ class Formation:
     async def _first_read(self) -> None:
         """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader."""
         client = self.cluster.client
-        if not hasattr(client, "read") or self.system.settings.workload in MODELS:
+        if not hasattr(client, "read") or self.cluster.test.workload.name in MODELS:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(FIRST_READ_S):
                 for node in cycle(self.cluster.nodes):
-                    async with aclosing(DriverConnection(client, lambda _, node=node: node)) as connection:
+                    async with aclosing(self.cluster.connection_to(lambda _, node=node: node)) as connection:
                         if await connection.answers():
                             return
                     await asyncio.sleep(POLL_S)
@@ -133,7 +148,7 @@ class Formation:
         """Calls the properties once, so that mistakes in their code end the run before it begins."""
         client, cluster = self.cluster.client, self.cluster
         async with aclosing(
-            DriverConnection(client, lambda _: cluster.leader or cluster.nodes[0])
+            cluster.connection_to(lambda _: cluster.leader or cluster.nodes[0])
         ) as connection:
             for name, about in properties_of(client).items():
                 with suppress(Definite, Indefinite, Violated):
@@ -146,7 +161,7 @@ class Formation:
         """
         if len(self.cluster.nodes) == 1:
             return Formed()
-        connections.watch()
+        sockets.watch()
         clock, failed, why = (
             asyncio.get_running_loop(),
             False,
@@ -183,10 +198,16 @@ class Formation:
             )
         return Formed(unmarked=why, unanswered=failed)
 
-    async def prove_again(self, before: Formed) -> Formed:
-        """Like `prove`, but repeats it for a while if the nodes do less than they did `before` the faults."""
+    async def prove_again(self) -> Formed | None:
+        """Like `prove`, but repeats it for a while if the nodes do less than before the faults.
+
+        Returns None if the first proof has failed or had no markers.
+        """
+        before = self.first
+        if before is None or not before.saw or before.problem():
+            return None
         clock = asyncio.get_running_loop()
-        end = clock.time() + self.system.formation_seconds
+        end = clock.time() + self.database.formation_seconds
         while (formed := await self.prove()).decline(before) and clock.time() < end:
             await asyncio.sleep(5 * POLL_S)
         return formed
@@ -201,7 +222,7 @@ class Formation:
         return node, ""
 
     def _unreached(self) -> tuple[str, ...]:
-        return () if self.system.settings.service else connections.unreached(self.cluster.nodes)
+        return () if self.cluster.test.world.has_service else sockets.unreached(self.cluster.nodes)
 
     async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
         """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.
@@ -209,7 +230,7 @@ class Formation:
         Raises one of FAILURES if no node accepts the writes in time.
         """
         clock = asyncio.get_running_loop()
-        end = clock.time() + self.system.formation_seconds
+        end = clock.time() + self.database.formation_seconds
         while True:
             problems: list[Definite | Indefinite] = []
             for writer in writers(self.cluster):
@@ -251,11 +272,11 @@ class Formation:
                     if outcome != "missed":
                         outcome = "standby" if self._stands_by(node, problem) else str(problem)
                 waited = clock.time() - began
-                if waited > self.system.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
+                if waited > self.database.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
                     return outcome
                 await asyncio.sleep(POLL_S)
 
     def _stands_by(self, node: str, problem: Exception) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
         is_expected = isinstance(problem, Definite) and not UNREACHED.match(str(problem))
-        return is_expected or not self.system.standbys_serve or self.cluster.follows(node)
+        return is_expected or not self.database.standbys_serve or self.cluster.follows(node)

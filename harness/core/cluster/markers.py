@@ -6,6 +6,7 @@ checkers of the workload never see their keys.
 
 from __future__ import annotations
 
+from sunder.workloads.several import parts_of
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -56,10 +57,9 @@ ONE_KEY = ("cas-register", "counter", "watch")
 
 def methods(cluster: Cluster) -> Iterator[Method]:
     """Yields the ways in which this client may be able to write a marker, the most likely one first."""
-    settings = cluster.system.settings
-    names = settings.workload.split(",")
+    names = [part.name for part in parts_of(cluster.test.workload)]
     for name in names:
-        if settings.keys == 1 and (name in ONE_KEY or name in MODELS):
+        if cluster.test.keys == 1 and (name in ONE_KEY or name in MODELS):
             return
         if name in MODELS:
             values: dict[str, Any] = getattr(WORKLOADS[name], "values", {})
@@ -110,9 +110,7 @@ class Marker:
     async def _perform(self, node: str, f: str, value: Any) -> Any:
         cluster, workload = self.cluster, self.method.workload
         if node not in self._connections:
-            self._connections[node] = DriverConnection(
-                cluster.client, lambda _: cluster.node(node), workload=workload, suffix=cluster.system.suffix
-            )
+            self._connections[node] = cluster.connection_to(lambda _: cluster.node(node), workload)
         try:
             return await self._connections[node].perform(f, self.key, value)
         except UsageError as mistake:  # the workload reports it, with one of its own keys

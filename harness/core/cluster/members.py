@@ -1,25 +1,25 @@
-"""Lets the nodes of a user's database leave its cluster, and join it again with an empty disk."""
+"""Lets the nodes of a database leave its cluster, and join it again with an empty disk."""
 
 from __future__ import annotations
 
+from sunder.harness.core.world import NodeControl, State
 import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
 from shlex import quote
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from sunder.checkers.health.faults import UNCONFIRMED
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.client import Node, describe
-from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import State
 from sunder.harness.common.tasks import from_each
-from sunder.harness.core.world import World
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume
+
+if TYPE_CHECKING:
+    from sunder.harness.core.cluster.cluster import Cluster
 
 AGAIN_S = 0.5
 PATIENCE_S = 10.0
@@ -32,10 +32,9 @@ Stage = Literal["leaving", "away", "joining"]
 class Members:
     """Changes the members of a cluster, and remembers which changes are not complete."""
 
-    def __init__(self, cluster: Cluster, world: World) -> None:
-        self._system = cluster.system
+    def __init__(self, cluster: Cluster) -> None:
+        self._database = cluster.database
         self._cluster = cluster
-        self._world = world
         self._stages: dict[str, Stage] = {}
         """The nodes whose last change is not complete. Nodes without an entry are members."""
         self._changes = 0
@@ -44,7 +43,7 @@ class Members:
 
     async def inject(self, fault: RingFault) -> Evidence:
         """Makes a membership change. It is verified if the database accepts it, and if a joining node serves clients."""
-        before, injected_ns, problems = self._shown(), self._world.now_ns(), list[str]()
+        before, injected_ns, problems = self._shown(), self._cluster.world.now_ns(), list[str]()
         # Without a majority, do not even try, because this would delay the heal that starts the other members.
         if await self._lacks_majority(fault):
             problems.append(TOO_FEW)
@@ -53,14 +52,14 @@ class Members:
                 await change
             except Exception as refused:
                 problems.append(describe(refused))
-        mechanism, after = f"`leave` and `join` of {type(self._system).__name__}", self._shown()
+        mechanism, after = f"`leave` and `join` of {type(self._database).__name__}", self._shown()
         if problems:
             after["refused" if after == before else "failed"] = "; ".join(problems)
         elif not self._is_confirmed and not isinstance(fault, SettleRing):
             after[UNCONFIRMED] = (
                 "the database did not confirm the change: add a method `members` to its class"
             )
-        return Evidence(not problems, mechanism, injected_ns, self._world.now_ns(), before, after)
+        return Evidence(not problems, mechanism, injected_ns, self._cluster.world.now_ns(), before, after)
 
     def _changes_of(self, fault: RingFault) -> list[Coroutine[Any, Any, None]]:
         match fault:
@@ -77,14 +76,14 @@ class Members:
         """Whether the members that run are no majority. Most databases then refuse all changes."""
         if isinstance(fault, SettleRing) and not self._stages:
             return False  # there is nothing to change
-        members = [name for name in self._world.nodes if self._stages.get(name) != "away"]
+        members = [name for name in self._cluster.world.nodes if self._stages.get(name) != "away"]
         states = await from_each([self._cluster.running(name) for name in members], _state)
         running = {name for name, state in states.items() if state == "running"}
         running -= {fault.dead} if isinstance(fault, Replace) else set()
         return 2 * len(running) <= len(members)
 
     async def _replace(self, dead: str, node: str) -> None:
-        await self._world.inject(Kill((dead,)))
+        await self._cluster.world.inject(Kill((dead,)))
         await self._leave(dead)
         await self._join(node)
 
@@ -98,7 +97,7 @@ class Members:
         ring = {"epoch": self._changes, "phase": "changing" if self._stages else "settled"}
         return {
             node: {**ring, "member": self._stages.get(node) in (None, "leaving")}
-            for node in self._world.nodes
+            for node in self._cluster.world.nodes
         }
 
     async def _leave(self, name: str) -> None:
@@ -109,7 +108,7 @@ class Members:
         self._cluster.unusable.add(name)
         self._cluster.running(name).is_dismissed = True
         try:
-            await self._ask(self._system.leave, name)
+            await self._ask(self._database.leave, name)
             await self._ask(partial(self._confirm, is_member=False), name)
         except Exception:
             self._cluster.unusable.discard(name)
@@ -128,16 +127,12 @@ class Members:
             raise ValueError(f"{name} is a member already")
         running = self._cluster.running(name)
         if self._stages[name] == "away":
-            assert not running.program.start, (
-                "the disk of a database that ran before the test must not be emptied"
-            )
-            await self._world.inject(Resume((name,)))  # otherwise, a pause would continue in the new process
-            await running.signal("KILL")
-            await running.remote.check_output(f"find {quote(running.program.directory)} -mindepth 1 -delete")
-            await self._ask(self._system.join, name)
-            members = [each for each in self._world.nodes if self._stages.get(each) != "away"]
+            await self._cluster.world.inject(Resume((name,)))  # otherwise, a pause would continue in the new process
+            await running.wipe()
+            await self._ask(self._database.join, name)
+            members = [each for each in self._cluster.world.nodes if self._stages.get(each) != "away"]
             addresses = {each: self._cluster.running(each).address for each in [*members, name]}
-            await running.change(self._system.program_to_join(name, addresses, self._changes))
+            await running.prepare_to_join(addresses, self._changes)
             await running.launch()
             running.is_dismissed = False
             running.has_left = False  # only now, or a restart at this moment would start the node twice
@@ -147,7 +142,7 @@ class Members:
             self._changes += 1
         if problem := await running.recovers():
             raise RuntimeError(f"{name} did not join: {problem}")
-        await self._ask(self._system.joined, name)
+        await self._ask(self._database.joined, name)
         # `cluster.members` does not contain this node yet, so another member confirms the change.
         await self._ask(partial(self._confirm, is_member=True), name)
         self._cluster.unusable.discard(name)
@@ -155,7 +150,7 @@ class Members:
 
     async def _confirm(self, cluster: Cluster, node: Node, *, is_member: bool) -> None:
         """Raises ValueError if the database's list of members contradicts `is_member`."""
-        members = await cluster.call(self._system.members)
+        members = await cluster.call(self._database.members)
         self._is_confirmed |= members is not None
         if members is not None and is_member != bool({node.name, node.address} & {*members}):
             raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
@@ -165,9 +160,8 @@ class Members:
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
-                async with asyncio.timeout(self._system.restart_seconds):
-                    running = self._cluster.running(name)
-                    node = Node(name, running.address, running.program.port)
+                async with asyncio.timeout(self._database.restart_seconds):
+                    node = Node(name, self._cluster.running(name).address, self._database.client_port)
                     return await self._cluster.change(change, node)
             except Exception:
                 if time.monotonic() > deadline:
@@ -175,7 +169,7 @@ class Members:
                 await asyncio.sleep(AGAIN_S)
 
 
-async def _state(node: RunningNode) -> State:
+async def _state(node: NodeControl) -> State:
     try:
         return await node.state()
     except NodeProblem:

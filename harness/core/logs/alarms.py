@@ -15,7 +15,10 @@ import msgspec
 
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
 from sunder.harness.core.logs import log_lines, stack_traces
-from sunder.harness.core.world import Output
+from sunder.harness.core.database import Database
+from sunder.harness.core.world import Output, RunningWorld
+from sunder.history.alarms import Processes
+from sunder.history.recorder import Recorder
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Remark
 
 MATCHES_MAX = 50
@@ -524,3 +527,39 @@ def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict
             match = Match(0, "assertion", text, latest_ns, between_ns, where, _told(said.message))
             failed.setdefault((said.message, latest_ns), match)
     return [*failed.values()], sometimes
+
+
+def record_alarms(
+    world: RunningWorld,
+    database: Database,
+    families: Sequence[str],
+    processes: Sequence[Processes],
+    recorder: Recorder,
+) -> None:
+    """Records the exits of the nodes' processes, and the alarms in their logs. Call this after the nodes have stopped."""
+    exits = [each for seen in processes for each in seen.exits]
+    for seen in processes:
+        recorder.observe("processes", seen)
+    began_ns = world.summary().began_ns
+    matches: dict[str, list[Match]] = {}
+    more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
+    for node in sorted(world.nodes):
+        output = world.output(node)
+        found = scan(
+            output,
+            began_ns=began_ns,
+            strict=database.logs_only_bugs,
+            expected=[each.log for each in database.expected_exits if each.fault in families],
+            exits=[each for each in exits if each.node == node],
+        )
+        failed, sometimes = assertions(output.assertions)
+        matches[node] = [*found.matches, *failed[:MATCHES_MAX]]
+        if left_out := found.left_out + len(failed[MATCHES_MAX:]):
+            more["left_out"][node] = left_out
+        if output.problem:
+            more["unread"][node] = output.problem
+        more["sometimes"] |= {
+            name: has or more["sometimes"].get(name, False) for name, has in sometimes.items()
+        }
+    meta: dict[str, Any] = {name: each for name, each in more.items() if each}
+    recorder.observe("logs", matches, **meta)

@@ -5,6 +5,7 @@ arrive, so that the final reads do not report them as lost. The answers may be s
 observations of the process PROBE, and not as reads by clients.
 """
 
+from sunder.harness.core.guarantees import needs_short_lived_keys
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -18,13 +19,12 @@ from sunder.checkers.health.agreement import Round
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.checkers.verdict import Undecidable
-from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.session import Session
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import PROBE, READER, Header, Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Client
+from sunder.workloads.invoker import Invoker
 
 READERS = 8
 """The number of reads that run at the same time through one node."""
@@ -49,10 +49,11 @@ def final_keys(session: Session) -> list[str]:
     test = session.test
     if test.schedule is not None and test.schedule.keys:
         return list(test.schedule.keys)
-    workload = test.workload
+    workload = session.workload
     usual = workload.keys(test.load)
     has_transactions = workload.final_f == "txn"
-    if not has_transactions and not session.system.chooses_keys:
+    chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
+    if not (has_transactions or chooses_keys):
         return usual
     # Clients may have used new keys, so look for them in the history.
     events = [op for op in read_journal(session.journal.bytes()).events if op.f in workload.operations]
@@ -60,6 +61,13 @@ def final_keys(session: Session) -> list[str]:
         # An operation that was abandoned at the end has no value.
         return [*dict.fromkeys(step[1] for op in events for step in op.value or ())] or usual
     return [*dict.fromkeys([*usual, *(op.key for op in events if isinstance(op.key, str))])]
+
+
+def _answer_of(read: Op) -> Any:
+    """Returns what a final read has found, in a form that can be compared. Siblings come in any order."""
+    if read.f == "txn":
+        return read.value[0][2]
+    return sorted(read.value, key=str) if read.f == "get" and isinstance(read.value, list) else read.value
 
 
 @dataclass
@@ -90,8 +98,8 @@ class Comparison:
         self._world = world = session.world
         self._began_ns = world.now_ns()
         self._recovered_ns: int | None = None
-        self._guarantees = guarantees = session.system.guarantees()
-        judged = {*filter(guarantees.get, guarantees), *(session.test.settings.checkers or ())}
+        self._guarantees = guarantees = session.database.guarantees_by_checker(session.workload)
+        judged = {*filter(guarantees.get, guarantees), *(checker.name for checker in session.test.checkers)}
         self._judges_losses = "lost_writes" in judged and guarantees.get("lost_writes") != UNORDERED
         self._is_judged = self._judges_losses or "convergence" in judged
         self._keys = [_Key(part, key, CONFIRMATIONS if self._is_judged else 1) for part, key in keys]
@@ -160,15 +168,13 @@ class Comparison:
             got = {node: each[at] for node, each in zip(self._serving, read, strict=True) if at in each}
             if not got:
                 continue
-            answers = {
-                node: done.value[0][2] if done.f == "txn" else done.value for node, done in got.items()
-            }
+            answers = {node: _answer_of(done) for node, done in got.items()}
             first = next(iter(answers.values()))
             equal = all(answer == first for answer in answers.values())
             changed = key.agreed > 0 and first not in key.answers.values()
             key.differs, key.answers = changed or not equal, answers
             key.lacks_write = (
-                equal and key.part.test.workload.final_f == "get" and self._lacks_write(key.name, first)
+                equal and key.part.workload.final_f == "get" and self._lacks_write(key.name, first)
             )
             if key.differs:
                 self._differed_ns = began_ns
@@ -182,22 +188,22 @@ class Comparison:
     async def _read(self, node: str, keys: Sequence[_Key]) -> dict[int, Op]:
         """Reads keys through a node. Returns the completion of each successful read, by the position of its key."""
         waiting, found = enumerate(keys), dict[int, Op]()
-        limit_seconds = self._session.system.last_read_seconds
+        limit_seconds = self._session.database.last_read_seconds
         stop_ns = self._world.now_ns() + limit_seconds * 1e9
         if keys:
             self._errors.pop(node, None)
 
         async def work(number: int) -> None:
             process = f"{READER}-{node}/{number}"
-            clients: dict[str, Client] = {}
+            clients: dict[str, Invoker] = {}
             with ExitStack() as stack:
                 for at, key in waiting:
                     if self._world.now_ns() >= stop_ns:
                         self._errors[node] = f"it had answered only some keys after {limit_seconds:g} s"
                         return
-                    workload = key.part.test.workload
+                    workload = key.part.workload
                     if workload.name not in clients:
-                        clients[workload.name] = stack.enter_context(closing(key.part.client(process, node)))
+                        clients[workload.name] = stack.enter_context(closing(key.part.invoker(process, node)))
                     client, recorder = clients[workload.name], self._unrecorded
                     op = Op(process, "invoke", workload.final_f, key.name, node=node, meta={"final": True})
                     done = recorder.complete(
@@ -209,7 +215,7 @@ class Comparison:
                     found[at] = done
                     report_progress(self._session)
 
-        readers = 1 if self._session.test.settings.world in REPEATABLE else READERS
+        readers = 1 if self._session.test.world.deterministic else READERS
         await asyncio.gather(*map(work, range(readers)))
         return found
 

@@ -1,15 +1,15 @@
 """The first phase of a run: clients send operations while faults strike."""
 
+from collections.abc import Sequence
+
 import msgspec
 
-from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.core import guarantees
+from sunder.harness.core.cluster.own_load import shaped
 from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.plan import faults_of
+from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
-from sunder.history.op import LEFT_OUT, NEMESIS, Op
-from sunder.nemeses.fault import Disruption
-from sunder.nemeses.plan import continued
 from sunder.nemeses.schedule import Schedule, TimedFault, scripted
 
 GRACE_NS = 5_000_000_000
@@ -19,15 +19,7 @@ LATE_NS = 10_000_000_000
 """How long delayed faults can still be injected after the clients have stopped."""
 
 LATENESS_NS_MAX = 750_000_000
-"""How late a fault of the user's schedule may be before it delays the later ones. Each injection takes a moment."""
-
-
-def late_ns(settings: Settings) -> int:
-    """Returns the time during which delayed faults can still be injected after the clients have stopped.
-
-    On real nodes, this is 0 unless the user has written the fault schedule.
-    """
-    return 0 if settings.faults is None and settings.world != "sim" else LATE_NS
+"""How late a fault of the user's script may be before it delays the later ones. Each injection takes a moment."""
 
 
 class Load:
@@ -36,43 +28,37 @@ class Load:
     """
 
     def __init__(self, session: Session) -> None:
-        test = session.test
         self._session = session
-        self._planned = list(test.faults)
+        self._test = test = session.test
         _, self._until_seconds = next(session.seeds)
-        self._time_ns = int(test.settings.time_seconds * 1e9)
+        # On real nodes, a slow injection postpones the later random faults, and those that miss the end are left out.
+        self._is_unhurried = test.script is None and not test.world.simulated
+        self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
         self._interpreter = Interpreter(
             session.world,
             self._generator(),
-            session.client,
+            session.invoker,
             session.nemesis,
             session.recorder,
-            concurrency=test.settings.concurrency,
+            concurrency=test.concurrency,
             draw=session.draw,
             grace_ns=GRACE_NS,
             # Allow more time for faults, because some of them wait until all replicas agree.
             nemesis_grace_ns=GRACE_NS + test.recovery_ns,
         )
-        # Tell the nemesis which faults come next, so that a slow restart does not delay them. This is not needed in the
-        # simulator, where nodes start quickly. Runs in the emulated machine must be equal to their replays.
-        if test.settings.world not in ("sim", "vm"):
-            session.nemesis.coming = self._coming
-            session.nemesis.repeats_changes = True
 
     async def run(self) -> None:
         """Runs clients and faults together, until both have finished."""
-        session = self._session
-        await session.targets.look()
-        aiming = session.world.spawn(session.targets.watch(), name="targets")
+        session, targets = self._session, self._session.nemesis.targets
+        await targets.look()
+        aiming = session.world.spawn(targets.watch(), name="targets")
         session.errors.extend(await self._interpreter.run())
-        session.nemesis.coming = tuple  # the final heals wait as long as necessary
-        session.nemesis.repeats_changes = False
         aiming.cancel()
         # Return to the run's first seed, which decides the operations after the heal. A replay has only this seed, and
         # must choose the same operations.
-        session.draw.reseed(session.test.seed)
-        if session.test.schedule is None:
-            self._record_left_out()
+        session.draw.reseed(self._test.seed)
+        if self._test.schedule is None:
+            session.nemesis.record_left_out()
 
     def continue_with_next_seed(self) -> None:
         """Changes to the next seed of the run, if its time has come.
@@ -80,58 +66,40 @@ class Load:
         Called at each observation, because a separate timer would change the timing of an emulated machine even before
         it expires.
         """
-        session, now_ns = self._session, self._session.world.now_ns()
-        if now_ns / 1e9 < self._until_seconds:
+        session = self._session
+        if session.world.now_ns() / 1e9 < self._until_seconds:
             return
         seed, self._until_seconds = next(session.seeds)
-        assert seed is not None
         if session.recorder.phase != "safety":
             return
         session.draw.reseed(seed)
-        injected, now_ns = self._interpreter.faults, session.world.now_ns()
-        other = faults_of(session.test.settings, seed, now_ns)
-        self._planned = continued(self._planned, injected, other, now_ns)
-        end_ns = self._time_ns + late_ns(session.test.settings)
+        now_ns = session.world.now_ns()
+        later = session.nemesis.replan(plan_faults(self._test, seed, now_ns), now_ns)
         self._interpreter.generator = any_of(
             without_faults(self._interpreter.generator),
-            time_limit(end_ns - now_ns, self._faults(self._planned[injected:])),
+            time_limit(self._faults_end_ns - now_ns, self._faults(later)),
         )
-
-    def _coming(self) -> list[TimedFault]:
-        schedule, present = self._session.test.schedule, max(0, self._interpreter.faults - 1)
-        if schedule is None:
-            return self._planned[present:]
-        # A replay keeps the order of the events, so it waits for nodes that answered in time in the original run.
-        planned = sorted(schedule.faults, key=lambda each: (each.time, each.order))[present:]
-        return planned if planned and planned[0].left_starting else []
 
     def _generator(self) -> Generator:
-        session = self._session
-        test = session.test
+        test, planned = self._test, self._session.nemesis.planned
         if test.schedule is not None:
             return scripted(test.schedule)
-        clients = session.system.generator(test.workload, test.load, session.nemesis.active_families)
-        if test.settings.faults is not None and test.settings.world not in REPEATABLE:
-            # Real nodes may delay the faults of a user's schedule. Then each fault still gets most of its planned time,
+        if test.script is not None and not test.world.deterministic:
+            # Real nodes may delay the faults of a user's script. Then each fault still gets most of its planned time,
             # and the clients continue for as long, because a fault without clients tests little.
-            schedule = Schedule(concurrency=test.settings.concurrency, faults=test.faults, end=self._time_ns)
+            schedule = Schedule(concurrency=test.concurrency, faults=tuple(planned), end=test.time_ns)
             faults = scripted(schedule, lateness_max_ns=LATENESS_NS_MAX)
-            return time_limit(self._time_ns + LATE_NS, as_long_as(faults, clients))
+            return time_limit(self._faults_end_ns, as_long_as(faults, self._operations()))
         return any_of(
-            time_limit(self._time_ns, clients),
-            time_limit(self._time_ns + late_ns(test.settings), self._faults(self._planned)),
+            time_limit(test.time_ns, self._operations()), time_limit(self._faults_end_ns, self._faults(planned))
         )
 
-    def _faults(self, planned: list[TimedFault]) -> Generator:
-        settings = self._session.test.settings
-        schedule = Schedule(concurrency=settings.concurrency, faults=tuple(planned))
-        # Users decide themselves when the faults of their own schedule strike.
-        return scripted(schedule, unhurried=settings.faults is None and settings.world != "sim")
+    def _operations(self) -> Generator:
+        test, options = self._test, self._test.load
+        if guarantees.needs_short_lived_keys(test.database, test.workload):
+            options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
+        return shaped(test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families)
 
-    def _record_left_out(self) -> None:
-        """Records the planned faults that were never injected."""
-        for left in self._planned[self._interpreter.faults :]:
-            if isinstance(left.fault, Disruption):
-                value = {"at_ns": left.time, **msgspec.to_builtins(left.fault)}
-                meta = {"family": left.fault.family}
-                self._session.recorder.event(Op(NEMESIS, "info", LEFT_OUT, None, value, meta=meta))
+    def _faults(self, planned: Sequence[TimedFault]) -> Generator:
+        schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))
+        return scripted(schedule, unhurried=self._is_unhurried)

@@ -1,24 +1,23 @@
 """Records the state of the cluster in the background, from the first operation until the system has recovered."""
 
+import asyncio
+from contextlib import aclosing
+from sunder.harness.core.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.cluster.cluster import LOOK_S
+from sunder.harness.core.properties import properties_of
 from functools import partial
 from typing import Any, cast
 
 import msgspec
 
 from sunder.checkers.health.properties import Calls, stopped
-from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.harness.core.phases.load import Load
-from sunder.harness.core.session import Session, probes
+from sunder.harness.core.session import Session
 from sunder.harness.core.outcome import Progress
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.properties import Violated
 from sunder.history.op import PROBE
 from sunder.workloads.connection import Definite, Indefinite
-
-OBSERVE_EVERY_NS = 499_999_999
-"""The time between two observations. It is not a round number, because scheduled faults often start at round times. If an
-observation and a fault had the same time, a replay could change their order.
-"""
 
 STATE_EVERY_OBSERVATIONS = 4
 """Every fourth observation also records the state of all nodes and links."""
@@ -32,20 +31,20 @@ SLIPS_APART_NS = 1_000_000_000
 
 def record_formation(session: Session) -> None:
     """Records what showed before the run that the nodes had formed a cluster."""
-    if session.system.formation is not None:
-        session.recorder.observe("formation", msgspec.to_builtins(session.system.formation))
+    if (formed := session.cluster.formation.first) is not None:
+        session.recorder.observe("formation", msgspec.to_builtins(formed))
 
 
 async def record_formation_again(session: Session) -> None:
     """Records whether the nodes still form a cluster. A node that is down already leaves its own obligation open."""
-    if session.system.formation is None or await session.world.absent():
+    if session.cluster.formation.first is None or await session.world.absent():
         return
-    if (formed := await session.system.formation_again()) is not None:
+    if (formed := await session.cluster.formation.prove_again()) is not None:
         session.recorder.observe("formation", msgspec.to_builtins(formed))
 
 
 class Observation:
-    """Records each node's hints and digests, and the state of all nodes and links. Also reports the progress.
+    """Records the state of all nodes and links, the user's properties, and what the inspector sees. Reports the progress.
 
     If `test.observes` is False, records only the user's own properties.
     """
@@ -54,6 +53,7 @@ class Observation:
         self._session = session
         self._load = load
         self._goes_on = True
+        self._properties = properties_of(session.cluster.client)
         self._tasks: list[Any] = []
         self._watching: list[Any] = []
         """The tasks that ask the nodes about the user's own properties."""
@@ -65,18 +65,18 @@ class Observation:
 
     def start(self) -> None:
         session = self._session
-        if "properties" in session.system.guarantees():
+        if self._properties:
             self._watching = [
                 session.world.spawn(
-                    session.system.watch_properties(node, partial(self._record_call, node)),
+                    self._watch_properties(node),
                     name=f"properties-{node}",
                 )
                 for node in session.world.nodes
             ]
         if session.test.observes:
             self._tasks = [
-                session.world.spawn(self._observe(node), name=f"observe-{node}")
-                for node in session.inspector.probes
+                session.world.spawn(session.inspector.watch(node, lambda: self._goes_on), name=f"observe-{node}")
+                for node in session.world.nodes
             ]
             session.world.spawn(self._observe_cluster(), name="watch")
 
@@ -100,8 +100,7 @@ class Observation:
         """Gives properties that still fail some time, because a node may have just returned. Returns the absent nodes."""
         world = self._session.world
         end_ns, absent = world.now_ns() + PROPERTIES_NS_MAX, await world.absent()
-        promised = self._session.system.guarantees()["properties"]
-        names = [*promised.get("always", ()), *promised.get("grows", ())]
+        names = [name for name, about in self._properties.items() if about.kind != "sometimes"]
         healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
         while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
             await world.sleep(OBSERVE_EVERY_NS)
@@ -142,27 +141,24 @@ class Observation:
             meta = {} if violation is None else {"violated": violation}
             self._session.recorder.observe("property", said, name, node, **meta)
 
-    async def _observe(self, node: str) -> None:
-        """Records a node's hints and digests at regular intervals."""
-        session = self._session
-        # Use separate probes, because a probe can handle only one request at a time.
-        own = probes(session.system, session.world, PROBE)
-        inspector = Inspector(own, session.world, session.recorder)
-        turn = 0
-        while self._goes_on:
-            await session.world.sleep(OBSERVE_EVERY_NS)
-            turn += 1
-            await inspector.ask("hints", node)
-            # Without faults, replicas rarely differ, so read the digest only every second time.
-            if turn % 2 == 0 or session.recorder.phase != "safety" or session.test.settings.nemesis:
-                await inspector.ask("digest", node)
+    async def _watch_properties(self, node: str) -> None:
+        """Repeatedly asks a node about the user's own properties, until this task is cancelled."""
+        cluster = self._session.cluster
+        async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
+            while True:
+                for name, about in self._properties.items():
+                    try:
+                        self._record_call(node, name, await connection.hold(name, about))
+                    except (Violated, Definite, Indefinite) as problem:
+                        self._record_call(node, name, problem)
+                await asyncio.sleep(LOOK_S)
 
     async def _observe_cluster(self) -> None:
         """Records the state of all nodes and links, and reports the progress."""
         session = self._session
-        # In the emulated machine, hardly anything but faults changes the state, and the nemesis already records the
+        # Observations are slow in a deterministic world of real nodes. There, hardly anything but faults changes the state, and the nemesis already records the
         # state before and after each fault.
-        regularly = session.test.settings.world != "vm"
+        regularly = session.test.world.simulated or not session.test.world.deterministic
         turn = 0
         while self._goes_on:
             await session.world.sleep(OBSERVE_EVERY_NS)
@@ -178,7 +174,7 @@ def report_progress(session: Session) -> None:
         progress = Progress(
             phase=session.recorder.phase,
             seconds=session.world.now_ns() / 1e9,
-            total_seconds=session.test.settings.time_seconds,
+            total_seconds=session.test.time_seconds,
             faults=tuple(session.nemesis.standing),
             **session.recorder.counts,
         )

@@ -37,8 +37,8 @@ async def preload(session: Session) -> None:
 
     Raises NodeProblem if a value cannot be written.
     """
-    settings, world = session.test.settings, session.world
-    if not settings.preload_mb:
+    test, world = session.test, session.world
+    if not test.preload_mb:
         return
     waiting = iter(range(_count(session)))
 
@@ -46,10 +46,10 @@ async def preload(session: Session) -> None:
         for number in numbers:
             await _written(session, connection, KEY.format(number), _value(session.test.seed, number))
             if session.progress is not None:
-                done = f"preload {number * VALUE_BYTES // MB} of {settings.preload_mb} MB"
+                done = f"preload {number * VALUE_BYTES // MB} of {test.preload_mb} MB"
                 session.progress(Progress(phase=done, seconds=world.now_ns() / 1e9, total_seconds=0))
 
-    nodes = [world.nodes[i % len(world.nodes)] for i in range(settings.concurrency)]
+    nodes = [world.nodes[i % len(world.nodes)] for i in range(test.concurrency)]
     connections = [_connection(session, node, "preload") for node in nodes]
     try:
         await asyncio.gather(*(write(each, waiting) for each in connections))
@@ -63,26 +63,27 @@ async def _written(session: Session, connection: Connection, key: str, value: st
     error = ""
     for _ in range(ATTEMPTS_MAX):
         try:
-            await connection.put(key, value.encode())
+            await connection.put(key, value)
             return
         except (Definite, Indefinite) as problem:
             error = str(problem)
             await session.world.sleep(RETRY_NS)
     raise NodeProblem(
-        f"the database cannot store {session.test.settings.preload_mb} MB: {key} failed with {error}"
+        f"the database cannot store {session.test.preload_mb} MB: {key} failed with {error}"
     )
 
 
 async def read_preloaded(session: Session) -> None:
     """Reads the values back through each node that must have them, and records which are lost or changed."""
-    if not session.test.settings.preload_mb:
+    if not session.test.preload_mb:
         return
     world, count = session.world, _count(session)
     sample = sorted(random.Random(session.test.seed).sample(range(count), min(count, SAMPLE_MAX)))
     absent = await world.absent()
     present = [node for node in world.nodes if node not in absent]
     # A reader stays on its node. Any other client follows the leader, if the database's clients do so.
-    readers = {node: f"{READER}-{node}" for node in session.system.nodes_with_all_data(present)}
+    has_all = session.cluster.clients_use_every_node or session.database.replicas_agree
+    readers = {node: f"{READER}-{node}" for node in present if has_all}
     readers = readers or dict.fromkeys(present[:1], "preload")
 
     async def read(node: str) -> None:
@@ -95,7 +96,7 @@ async def read_preloaded(session: Session) -> None:
 
 async def _read_back(session: Session, connection: Connection, sample: list[int]) -> ReadBack:
     """Reads each value. Repeats wrong answers and errors while others still improve, because a node may be catching up."""
-    world, patience_ns = session.world, int(session.system.last_read_seconds * 1e9)
+    world, patience_ns = session.world, int(session.database.last_read_seconds * 1e9)
     waiting, wrong, error = dict.fromkeys(sample), dict[int, str](), ""
     end_ns = world.now_ns() + patience_ns
     while waiting and world.now_ns() < end_ns:
@@ -107,7 +108,7 @@ async def _read_back(session: Session, connection: Connection, sample: list[int]
                 if world.now_ns() > end_ns:
                     break
                 continue
-            if _value(session.test.seed, number).encode() in values:
+            if _value(session.test.seed, number) in values:
                 del waiting[number]
                 wrong.pop(number, None)
                 end_ns = world.now_ns() + patience_ns
@@ -122,12 +123,11 @@ async def _read_back(session: Session, connection: Connection, sample: list[int]
 
 def _connection(session: Session, node: str, client: str) -> Connection:
     """Returns a connection that stores text under plain keys, whatever the workload of the run is."""
-    transport = session.world.transport(node, client=client)
-    return cast("Connection", session.system.only("register").connection(transport, node))
+    return session.cluster.open_connection("register", node, client)
 
 
 def _count(session: Session) -> int:
-    return session.test.settings.preload_mb * MB // VALUE_BYTES
+    return session.test.preload_mb * MB // VALUE_BYTES
 
 
 def _value(seed: int, number: int) -> str:

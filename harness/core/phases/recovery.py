@@ -1,5 +1,6 @@
 """The third phase of a run: all faults have ended, and the system recovers and serves clients again."""
 
+from sunder.harness.core.guarantees import compares_replicas
 from itertools import islice
 
 import msgspec
@@ -12,11 +13,11 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skipped
 from sunder.history.op import Op
-from sunder.workloads.invoker import Client
+from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000
-"""The minimum time to wait for the recovery. Nodes without hints may still store new ones during this time."""
+"""The minimum time to wait for the recovery. Nodes that seem settled may still begin repairs during this time."""
 
 LATE = "late-{}"
 """The names of the clients that use a new key after the heal."""
@@ -36,9 +37,9 @@ async def recover(session: Session) -> str:
 
     Returns the new key that clients used after the heal. Returns "" if there is none.
     """
-    if not session.system.compares_replicas:
+    parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
+    if not parts:
         return await _wait_for_nodes(session)
-    parts = [part for part in session.parts() if part.system.compares_replicas]
     comparison = Comparison(session, [(part, key) for part in parts for key in final_keys(part)])
     comparing = session.world.spawn(comparison.run(timed=True), name="comparison")
     try:
@@ -55,14 +56,14 @@ async def recover(session: Session) -> str:
 
 
 async def _wait_for_nodes(session: Session) -> str:
-    """Waits until all nodes serve clients, no hints are left and, with anti-entropy, all digests are equal."""
-    test, world, system = session.test, session.world, session.system
+    """Waits until all nodes serve clients, the cluster has formed, and the inspector sees no unfinished repairs."""
+    test, world = session.test, session.world
     new_key, began, in_a_row, formed = "", world.now_ns(), 0, False
     uses_new_key = not (test.schedule and test.schedule.keys)
     absent: dict[str, str] = {}
     late: set[str] = set()
     """The absent nodes that may still come back."""
-    if system.expected_exits and not session.inspector.probes:
+    if session.database.expected_exits:
         # An operator starts a node that has exited as expected. The checker `crashes` decides whether it has.
         exited = tuple(node for node, reason in (await world.absent()).items() if reason == EXITED)
         await session.nemesis.start_again(exited)
@@ -70,15 +71,12 @@ async def _wait_for_nodes(session: Session) -> str:
     longest_ns = max(test.recovery_ns, world.restart_ns)
     while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):
         await world.sleep(OBSERVE_EVERY_NS)
-        absent = {} if session.inspector.probes else await world.absent()
+        absent = await world.absent()
         late = {node for node, reason in absent.items() if reason != EXITED}
-        formed = await system.recovered()
+        formed = await session.cluster.formation.formed()
         if formed and uses_new_key and not new_key and not late:
             new_key = await _use_new_key(session)
-        recovered = formed and not late and await session.inspector.hints_delivered()
-        has_limit = session.inspector.probes and test.settings.convergence_max_seconds
-        if recovered and (system.converges or has_limit):
-            recovered = await session.inspector.differing_ranges() == set()
+        recovered = formed and not late and await session.inspector.is_settled()
         in_a_row = in_a_row + 1 if recovered else 0
         if in_a_row >= 2 and world.now_ns() - began >= RECOVERY_NS_MIN:
             break
@@ -86,8 +84,7 @@ async def _wait_for_nodes(session: Session) -> str:
             break  # no node can come back
     if late and formed and uses_new_key and not new_key:
         new_key = await _use_new_key(session)
-    if session.inspector.ranges:
-        session.recorder.observe("ranges", session.inspector.ranges)
+    session.inspector.after_recovery()
     if absent:
         session.recorder.observe("absent", absent)
     return new_key
@@ -99,7 +96,7 @@ async def _use_new_key(session: Session) -> str:
     This shows that the system works again after the faults. Other keys remain unchanged, so the final reads see the
     effects of the faults. Returns the new key, or "" if the workload cannot use one.
     """
-    workload, world, recorder = session.test.workload, session.world, session.recorder
+    workload, world, recorder = session.workload, session.world, session.recorder
     # An operation of this workload may use several keys, so one new key is not enough.
     if isinstance(workload, PassThrough):
         return ""
@@ -112,14 +109,14 @@ async def _use_new_key(session: Session) -> str:
     missing = {*workload.operations}
     attempt = unanswered = 0
     end_ns = world.now_ns() + max(session.test.recovery_ns, world.restart_ns)
-    client: Client | None = None
+    client: Invoker | None = None
     for ask in islice(sequence(generator, session.draw), NEW_KEY_OPERATIONS_MAX):
         if not missing or not isinstance(ask.key, str) or world.now_ns() > end_ns:
             break
         node = world.nodes[attempt % len(world.nodes)]
         # An operation without an answer may still take effect. So the next operation needs a new process.
         process = LATE.format(unanswered + 1)
-        client = client or session.client(process, node, options)
+        client = client or session.invoker(process, node, options)
         new_key = NEW_KEY.format(ask.key)
         op = Op(process, "invoke", ask.f, new_key, ask.value, node=node, meta=ask.meta)
         invocation = recorder.invoke(client.prepare(op))

@@ -1,41 +1,40 @@
-"""The built-in store as a system under test: the configuration of its nodes, its promises, and its HTTP protocol.
-
-This module builds requests and parses responses, but does not send them.
-"""
+"""The built-in store as a database under test: the configuration of its nodes, and what it guarantees."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property
 from pathlib import Path
-from typing import Any, ClassVar
-from urllib.parse import quote
+from typing import Any
 
 import msgspec
 
+from sunder import store
 from sunder.checkers.guarantees import ExpectedExit
-from sunder.harness.common.options import Option, options_of
-from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.core import transport as http
-from sunder.harness.databases.dynamo import rare_branches
-from sunder.harness.databases.dynamo.options import DynamoOptions
+from sunder.harness.common.options import Option, options_of, struct_of
+from sunder.harness.core.client import Node
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.declaration import DAMAGES
 from sunder.harness.core.guarantees import of_nodes
-from sunder.harness.databases.dynamo.membership import RingNemesis
-from sunder.harness.databases.dynamo.probe import BUCKET, Probe
-from sunder.harness.systems.system import System, own_options
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION, Program
-from sunder.harness.worlds.nodes.transport import answers_http
+from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.databases.dynamo.client import DynamoClient
+from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.harness.databases.dynamo.membership import RingOperator
+from sunder.harness.databases.dynamo.options import DynamoOptions
+from sunder.harness.databases.dynamo.probe import BUCKET
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
+from sunder.harness.worlds.real import RealWorld
 from sunder.harness.worlds.simulator.runtime import SimNode
-from sunder.harness.core.world import SystemFault, World
-from sunder.harness.core.transport import Transport
+from sunder.harness.worlds.simulator.world import Simulated
 from sunder.nemeses.fault import DESTRUCTIVE, Evidence
+from sunder.nemeses.membership import RingFault
 from sunder.store.config import Bucket, Config
 from sunder.store.merkle import HASH_VERSION
-from sunder.store.node import Node
+from sunder.store.node import Node as StoreNode
 from sunder.store.runtime import Runtime
-from sunder.workloads.connection import Definite, Indefinite, Siblings
+from sunder.workloads.workload import Workload
 
 HTTP_PORT = 8000
 PEER_PORT = 8001
@@ -51,105 +50,110 @@ REAP_INTERVAL_MS_MAX = 300_000
 CLOCK_SKEW_SECONDS_MAX = 1_800
 """The largest clock error to expect. If a node's clock is ahead, the node removes tombstones too early."""
 
-CLIENT_TIMEOUT_NS = 2_000_000_000
-"""The timeout of clients. It is longer than the coordinator's timeout, so that clients still receive the coordinator's error."""
 
+class Dynamo(Database, Simulated):
+    """The built-in Dynamo-style store."""
 
-class Dynamo(System):
-    """The built-in store."""
-
+    client = DynamoClient
+    inspector = DynamoInspector
+    workloads = ("cart", "set", "register", "sessions", "deletes")
+    port = HTTP_PORT
+    health_path = "/ping"
+    metrics_path = "/metrics"
+    data_mb = 512
+    start_seconds = 180.0
+    restart_seconds = 20.0
+    last_read_seconds = 10.0
+    read_every_node = False  # the inspector reads each replica, and each final read asks all of them
+    survives = DAMAGES
     logs_only_bugs = True
     expected_exits = tuple(
         ExpectedExit(fault, log)
         for fault in ("fsync", "disk-full")
         for log in ("the log is broken", "left the log in doubt", "cannot recover from the data directory")
     )
-    name: ClassVar[str] = BUILT_IN
-    description: ClassVar[str] = "The built-in Dynamo-style store."
-    packages: ClassVar[tuple[str, ...]] = ()
-    workloads: ClassVar[tuple[str, ...]] = ("cart", "set", "register", "sessions", "deletes")
-    excluded_faults: ClassVar[Mapping[str, str]] = {}
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._options = o = own_options(settings, DynamoOptions)
+    def __init__(self, **chosen: Any) -> None:
+        super().__init__(**chosen)
+        self.settings = o = struct_of(DynamoOptions, self.chosen)
         self.replicas = o.n
-        self.quorums = {name: getattr(o, name) for name in ("r", "w", "pr", "pw")}
-        self.copies_min = o.copies_min(settings)
         # Nodes with different hash functions do not compare their trees, so their differences remain.
         self.converges = o.anti_entropy and not o.mixed_hashes
-        self.exchange_interval_seconds = o.anti_entropy_interval_seconds if o.anti_entropy else None
-        self.repairs_after_reads = o.read_repair == "async"
-        varies = o.draw_constants and settings.world == "sim"
-        drawn = rare_branches.draw_constants(settings.seed) if varies and settings.seed is not None else {}
-        if o.log_segment_bytes != DynamoOptions().log_segment_bytes:
-            drawn.pop("config.log_segment_bytes", None)  # the user's choice has priority
-        if settings.creeping_rot:  # such a run loses data unless disk checks are fast
-            drawn = {name: value for name, value in drawn.items() if name not in rare_branches.LOG}
-        self.constants = drawn | rare_branches.constants_among(dict(settings.options))
-        """The internal constants of the store that differ from their defaults."""
-        self.drawn = {**self.constants, "draw_constants": False}
 
     @classmethod
     def options(cls) -> Mapping[str, Option]:
         return {o.key: o for o in options_of(DynamoOptions)} | rare_branches.constant_options()
 
+    @property
+    def copies_min(self) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
+        return self.settings.copies_min(self.test)
+
+    @cached_property
+    def constants(self) -> dict[str, int]:
+        """The internal constants of the store that differ from their defaults."""
+        o, test = self.settings, self.test
+        drawn = rare_branches.draw_constants(test.seed) if o.draw_constants and test.world.simulated else {}
+        if o.log_segment_bytes != DynamoOptions().log_segment_bytes:
+            drawn.pop("config.log_segment_bytes", None)  # the user's choice has priority
+        if test.creeping_rot:  # such a run loses data unless disk checks are fast
+            drawn = {name: value for name, value in drawn.items() if name not in rare_branches.LOG}
+        return drawn | rare_branches.constants_among(self.chosen)
+
+    @property
+    def drawn(self) -> Mapping[str, Any]:
+        return {**self.constants, "draw_constants": False}
+
     def problems(self) -> Iterator[str]:
-        return self._options.problems(self._settings)
+        world = self.test.world
+        if isinstance(world, RealWorld) and world.uses_images(self):
+            yield "the built-in store has no image, so these nodes need a client of their own: add --client FILE (see `sunder docs your-database`)"
+        yield from self.settings.problems(self.test)
 
-    def upgrade_problem(self, version: str) -> str:
-        if self._options.upgrade_to is None:
-            return "an upgrade needs the new version: add --option upgrade_to=DIRECTORY"
-        return "leave out `version`: the option upgrade_to says which version to install" if version else ""
+    async def change_members(self, cluster: Cluster, change: RingFault) -> Evidence:
+        return await RingOperator(cluster.world).inject(change)
 
-    def program(self, node: str, addresses: Mapping[str, str], code: str = CODE) -> Program:
-        """Returns the program that runs the store's code in the folder `code` of the node."""
-        from sunder import store
+    # Real nodes
 
-        next_version = self._options.upgrade_to
-        # If the run has a planted bug, `store` is the copy with this bug.
-        trees = {f"{CODE}/sunder/store": Path(store.__file__).parent}
-        if next_version is not None:
-            trees[f"{NEXT}/sunder/store"] = Path(next_version) / "store"
-        peers = {name: f"{address}:{PEER_PORT}" for name, address in addresses.items()}
-        return Program(
-            command=f"python3 -m sunder.store --config {CONFIG}",
-            port=HTTP_PORT,
-            ready=answers_http(http.request("GET", "/ping", node)),
-            scrape=http.request("GET", "/metrics", node),
-            files={CONFIG: msgspec.json.encode(self.config(node, peers))},
-            trees=trees,
-            another=lambda _: self.program(node, addresses, NEXT),
-            environment={
-                VERSION: code,
-                "PYTHONPATH": f"{SITE}:{code}",
-                "PYTHONUNBUFFERED": "1",
-                "PYTHONFAULTHANDLER": "1",
-                "PYTHONDONTWRITEBYTECODE": "1",
-            },
-        )
+    def command(self, node: Node, nodes: Sequence[Node]) -> str:
+        return f"python3 -m sunder.store --config {CONFIG}"
 
-    def simulated(self, nodes: tuple[str, ...]) -> Callable[[str, Runtime], SimNode]:
-        peers = dict.fromkeys(nodes, "")
-        return lambda node, runtime: Node(self.config(node, peers), runtime)
+    def files(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, bytes | Path]:
+        peers = {each.name: f"{each.address}:{PEER_PORT}" for each in nodes}
+        return {
+            CONFIG: msgspec.json.encode(self.config(node.name, peers)),
+            # If the run has a planted bug, `store` is the copy with this bug.
+            f"{CODE}/sunder/store": Path(store.__file__).parent,
+            **({f"{NEXT}/sunder/store": Path(self.upgrade_to) / "store"} if self.upgrade_to else {}),
+        }
 
-    def simulating(self) -> AbstractContextManager[None]:
+    def environment(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, str]:
+        code = NEXT if self.release else CODE
+        return {
+            VERSION: code,
+            "PYTHONPATH": f"{SITE}:{code}",
+            "PYTHONUNBUFFERED": "1",
+            "PYTHONFAULTHANDLER": "1",
+            "PYTHONDONTWRITEBYTECODE": "1",
+        }
+
+    @property
+    def releases(self) -> list[str]:
+        """There are none, because `upgrade_to` is a checkout, of which `files` copies only the store."""
+        return []
+
+    # Simulated nodes
+
+    def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
+        return StoreNode(self.config(node, dict.fromkeys(nodes, "")), runtime)
+
+    def while_simulated(self) -> AbstractContextManager[None]:
         return rare_branches.changed_constants(self.constants)
 
-    def connection(self, transport: Transport, node: str) -> DynamoConnection:
-        return DynamoConnection(
-            transport, node, self._options.value_bytes, returnbody=self._options.returnbody
-        )
-
-    def probe(self, transport: Transport, node: str) -> Probe:
-        return Probe(transport, node)
-
-    def injector(self, world: World) -> Callable[[SystemFault], Awaitable[Evidence]]:
-        return RingNemesis(world).inject
+    # All nodes
 
     def config(self, node: str, peers: dict[str, str]) -> Config:
         """Returns one node's configuration. `peers` has the address of every node."""
-        o = self._options
+        o = self.settings
         fields: dict[str, Any] = {
             field: getattr(o, field) for field in o.__struct_fields__ if field in Config.__struct_fields__
         }
@@ -167,7 +171,7 @@ class Dynamo(System):
         config = Config(
             node=node,
             peers=peers,
-            members=tuple(list(peers)[: self._settings.nodes]) if self._settings.spares else (),
+            members=tuple(list(peers)[: self.test.world.nodes]) if self.test.world.spares else (),
             hash_version=HASH_VERSION + (o.mixed_hashes and sorted(peers).index(node) % 2),
             anti_entropy_rebuild_ms=int(o.anti_entropy_rebuild_seconds * 1_000),
             anti_entropy_interval_ms=int(o.anti_entropy_interval_seconds * 1_000),
@@ -177,9 +181,9 @@ class Dynamo(System):
         )
         return msgspec.structs.replace(config, **rare_branches.constants_in_config(self.constants))
 
-    def guarantees(self) -> dict[str, Any]:
-        o, settings, families = self._options, self._settings, set(self._settings.families)
-        promised: dict[str, Any] = {"availability": True, **of_nodes(self, settings.families)}
+    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
+        o, test, families = self.settings, self.test, set(self.test.families)
+        promised: dict[str, Any] = {"availability": True, **of_nodes(self, test.families)}
         if o.mode == "siblings":
             promised |= {
                 "lost_writes": "causal",
@@ -189,13 +193,13 @@ class Dynamo(System):
                 "cart": True,
             }
             if families <= KEEP_DISKS:
-                if settings.workload == "sessions" or self._quorums_overlap():
+                if workload.name == "sessions" or self._quorums_overlap():
                     promised["sessions"] = self._sessions()
                 promised["durability"] = {"w": o.w, "pw": o.pw}
         else:
             # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
             # timestamp may not be the last one written.
-            skewed = settings.world != "sim" or "clock" in families
+            skewed = not test.world.simulated or "clock" in families
             promised["lost_writes"] = "lww-skewed" if skewed else "lww"
             # If clocks differ and a disk is lost, a deleted value may return.
             if not skewed or not LOSE_DISKS & families:
@@ -205,24 +209,24 @@ class Dynamo(System):
             # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
             # the set.
             promised.pop("set_full", None)
-        if settings.unrestricted and families & set(DESTRUCTIVE):
+        if test.unrestricted and families & set(DESTRUCTIVE):
             for name in LOSSES:
                 promised.pop(name, None)
         return promised
 
     def _convergence(self) -> dict[str, Any]:
         """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
-        o, settings, families = self._options, self._settings, set(self._settings.families)
+        o, test, families = self.settings, self.test, set(self.test.families)
         promised: dict[str, Any] = {
             "after": self._converges_after(),
-            "bound_seconds": settings.recovery_time_seconds,
+            "bound_seconds": test.recovery_time_seconds,
             "comes_to_rest": o.anti_entropy,
         }
         if o.mixed_hashes:
             promised["same_hashes"] = False
-        if settings.convergence_max_seconds is not None:
-            promised["seconds_max"] = settings.convergence_max_seconds
-        if o.reap_after_seconds <= settings.time_seconds + CLOCK_SKEW_SECONDS_MAX:
+        if test.convergence_max_seconds is not None:
+            promised["seconds_max"] = test.convergence_max_seconds
+        if o.reap_after_seconds <= test.time_seconds + CLOCK_SKEW_SECONDS_MAX:
             # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
             # replica.
             promised |= {"reaps": True, "comes_to_rest": False}
@@ -242,21 +246,21 @@ class Dynamo(System):
 
         Without anti-entropy, the replicas agree after a read of the key, or after the delivery of hints.
         """
-        o = self._options
+        o = self.settings
         if self.converges:
             return "anti-entropy"
         if o.read_repair != "off":
             return "full-read"
         # Hints are lost when a node is replaced. But if membership changes are the only faults, there are hardly any
         # hints to lose.
-        families = set(self._settings.families)
+        families = set(self.test.families)
         unharmed = {"partition", "network", "pause", "clock", "client"}
         hints_survive = families <= unharmed or families == {"membership"}
         return "handoff" if o.hinted_handoff and o.sloppy and hints_survive else "delivery"
 
     def _sessions(self) -> dict[str, Any]:
         """Returns the settings that decide which session guarantees the store gives."""
-        o = self._options
+        o = self.settings
         return {
             **{quorum: getattr(o, quorum) for quorum in ("n", "r", "w", "pr", "pw")},
             "strict": not (o.sloppy and o.hinted_handoff),
@@ -266,7 +270,7 @@ class Dynamo(System):
 
     def _quorums_overlap(self) -> bool:
         """Whether every read reaches a home replica with the latest acknowledged write."""
-        o = self._options
+        o = self.settings
         strict = not (o.sloppy and o.hinted_handoff)
         read, write = (max(o.pr, o.r), max(o.pw, o.w)) if strict else (o.pr, o.pw)
         return read + write > o.n
@@ -282,86 +286,3 @@ KEEP_DISKS = frozenset(
 )
 """Fault families that never destroy an acknowledged write on a disk. Session guarantees are judged only in runs where
 all faults belong to these families."""
-
-
-UNSHOWN = Siblings(shown=False)
-
-_listed = msgspec.json.Decoder(list[bytes | None]).decode
-"""Decodes the JSON list of a key's siblings. `null` stands for a tombstone."""
-
-
-def parse_siblings(response: bytes) -> tuple[int, Siblings]:
-    """Returns the HTTP status and the siblings (concurrent values) from a response about a key."""
-    status, head, body = http.parts(response)
-    _, _, after = head.partition(b"\r\nX-Causal-Context: ")
-    context = after.partition(b"\r\n")[0].decode("latin-1") or None
-    truncated = b"\r\nX-Clock-Truncated: true" in head
-    match status:
-        case 200:
-            return status, Siblings((body,), context, False, truncated)
-        case 300:
-            listed = _listed(body)
-            values = tuple([v for v in listed if v is not None])
-            return status, Siblings(values, context, None in listed, truncated)
-        case _:
-            return status, Siblings((), context, context is not None, truncated)
-
-
-@lru_cache(4_096)
-def _path(key: str) -> str:
-    return f"/kv/{BUCKET}/{quote(key, safe='')}"
-
-
-Quorum = Mapping[str, int | None]
-"""The parameters of a request: its quorums, such as `r` and `pw`, and `ttl_seconds`."""
-
-
-def _query(quorum: Quorum) -> str:
-    """Returns all parameters except those that are None, in the form of a URL query."""
-    return "".join([f"&{name}={count}" for name, count in quorum.items() if count is not None])
-
-
-@dataclass(eq=False)
-class DynamoConnection:
-    """A client's connection to one node."""
-
-    transport: Transport
-    node: str
-    value_bytes: int = 0
-    """The minimum size of written values. Shorter values are padded with spaces."""
-    returnbody: bool = True
-    """Whether the response to a write contains the key's values."""
-
-    async def get(self, key: str, **quorum: int | None) -> Siblings:
-        query = _query(quorum)
-        target = f"{_path(key)}?{query[1:]}" if query else _path(key)
-        status, siblings = await self._ask(http.request("GET", target, self.node))
-        if status not in (200, 300, 404):
-            raise Indefinite(f"status {status}")
-        return siblings
-
-    async def put(
-        self, key: str, body: bytes, *, context: str | None = None, **quorum: int | None
-    ) -> Siblings:
-        return await self._write("PUT", key, body.ljust(self.value_bytes), context, quorum)
-
-    async def delete(self, key: str, *, context: str | None, **quorum: int | None) -> Siblings:
-        return await self._write("DELETE", key, b"", context, quorum)
-
-    async def _write(
-        self, method: str, key: str, body: bytes, context: str | None, quorum: Quorum
-    ) -> Siblings:
-        more = f"X-Causal-Context: {context}\r\n" if context else ""
-        target = f"{_path(key)}?returnbody={str(self.returnbody).lower()}{_query(quorum)}"
-        status, siblings = await self._ask(http.request(method, target, self.node, body, more))
-        if status in (200, 204, 300):
-            return siblings if self.returnbody else UNSHOWN
-        if 400 <= status < 500:
-            raise Definite(f"status {status}")
-        raise Indefinite(f"status {status}")
-
-    async def _ask(self, payload: bytes) -> tuple[int, Siblings]:
-        return parse_siblings(await http.send_request(self.transport, payload, CLIENT_TIMEOUT_NS))
-
-    def close(self) -> None:
-        self.transport.close()

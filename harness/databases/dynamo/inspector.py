@@ -1,71 +1,64 @@
-"""Reads the state of each node during a run, and records the answers in the history."""
+"""Looks inside the nodes of the built-in store: records their hints, digests and replicas, and says when they agree."""
 
-from collections.abc import Mapping
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from sunder.harness.databases.dynamo.probe import Probe
+from sunder.harness.common.options import struct_of
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.inspector import OBSERVE_EVERY_NS, Inspector
 from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import World
+from sunder.harness.databases.dynamo.options import DynamoOptions
+from sunder.harness.databases.dynamo.probe import Probe
 from sunder.history.op import PROBE, Op
 from sunder.history.recorder import Recorder
 
+AIM = "aim"
+"""The caller that looks up which nodes to hit with a fault. Its requests are not in the history."""
+
 LOOK_EVERY_NS = 250_000_000
 
+REPAIR_NS = 500_000_000
+"""How long to wait for the background repairs that the final reads trigger."""
 
-class Inspector:
-    """Asks nodes for the data that they store. `probes` is empty if the system does not support this."""
+REST_LOOKS = 4
+"""How many times to check, at the end of a run, whether anti-entropy has stopped sending keys."""
 
-    def __init__(self, probes: Mapping[str, Probe], world: World, recorder: Recorder) -> None:
-        self.probes = probes
-        self._world = world
-        self._recorder = recorder
-        self.ranges: dict[str, list[str]] = {}
+
+class DynamoInspector(Inspector):
+    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+        super().__init__(cluster, recorder)
+        self._world = cluster.world
+        self._options = struct_of(DynamoOptions, cluster.database.chosen)
+        self._probes = self._open_probes(PROBE)
+        self._aiming = self._open_probes(AIM)
+        self._ranges: dict[str, list[str]] = {}
         """The home replicas of each token range, when the digests were last compared."""
 
-    async def ask(self, f: str, node: str, *, stage: str = "", keys: list[str] | None = None) -> Any:
-        """Calls the method `f` of a node's probe, and records the answer. Returns None if the node does not answer."""
-        meta = {"stage": stage} if stage else {}
-        invocation = Op(PROBE, "invoke", f, None, node=node, meta=meta)
-        try:
-            method = getattr(self.probes[node], f)
-            answer: Any = await (method() if keys is None else method(keys))
-        except (Refused, Silence) as problem:
-            self._recorder.invoke(invocation)
-            self._recorder.complete(
-                invocation.completed("fail", error=str(problem) or type(problem).__name__)
-            )
-            return None
-        more: dict[str, Any] = {}
-        if f == "replica":
-            answer, deleted = answer
-            more = {"deleted": deleted} if deleted else {}
-        # Record the request and the answer together, because requests to several nodes may overlap.
-        self._recorder.invoke(invocation)
-        self._recorder.complete(invocation.completed("ok", answer, **meta, **more))
-        return answer
+    def _open_probes(self, caller: str) -> dict[str, Probe]:
+        return {node: Probe(self._world.transport(node, client=caller), node) for node in self._world.nodes}
 
-    async def ask_all(self, *methods: str, stage: str) -> None:
-        """Asks every node the same questions, and records the answers. `methods` are names of methods of `Probe`."""
-        for f in methods:
-            for node in self.probes:
-                await self.ask(f, node, stage=stage)
+    async def watch(self, node: str, goes_on: Callable[[], bool]) -> None:
+        probe = self._open_probes(PROBE)[node]  # a probe can handle only one request at a time
+        turn = 0
+        while goes_on():
+            await self._world.sleep(OBSERVE_EVERY_NS)
+            turn += 1
+            await self._ask(probe, "hints")
+            # Without faults, replicas rarely differ, so read the digest only every second time.
+            if turn % 2 == 0 or self.recorder.phase != "safety" or self.cluster.test.families:
+                await self._ask(probe, "digest")
 
-    async def hints_delivered(self, stage: str = "") -> bool:
-        """Returns True if all nodes answer that they have no hints left."""
-        return all([await self.ask("hints", node, stage=stage) == [] for node in self.probes])
+    async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
+        for probe in self._aiming.values():
+            try:
+                return await probe.homes([*keys])
+            except (Refused, Silence):
+                continue
+        return None
 
-    async def differing_ranges(self) -> set[str] | None:
-        """Returns the token ranges whose home replicas have different digests. Returns None if a node does not answer."""
-        try:
-            ranges = self.ranges = await next(iter(self.probes.values())).ranges()
-        except (Refused, Silence):
-            return None
-        digests = {node: await self.ask("digest", node) for node in self.probes}
-        if any(digest is None for digest in digests.values()):
-            return None
-        return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}
-
-    async def outstanding(self, limit_ns: int) -> dict[str, object]:
+    async def await_repairs(self, limit_ns: int) -> dict[str, object]:
         """Waits until all earlier acknowledged writes have reached their home replicas, but at most for `limit_ns`.
 
         Returns the nodes that may still have old hints, and the token ranges that may still differ.
@@ -74,17 +67,94 @@ class Inspector:
         equal at least once. Hints and differences that appear later come from later writes.
         """
         deadline_ns = self._world.now_ns() + limit_ns
-        with_hints = set(self.probes)
+        with_hints = set(self._probes)
         differing: set[str] | None = None
         while True:
             for node in sorted(with_hints):
-                if await self.ask("hints", node) == []:
+                if await self._ask(self._probes[node], "hints") == []:
                     with_hints.discard(node)
             if not with_hints:
-                now = await self.differing_ranges()
+                now = await self._find_differing_ranges()
                 if now is not None:
                     differing = now if differing is None else differing & now
             if (not with_hints and differing == set()) or self._world.now_ns() >= deadline_ns:
                 ranges = "unknown" if differing is None else sorted(differing)
                 return {"hints": sorted(with_hints), "ranges": ranges}
             await self._world.sleep(LOOK_EVERY_NS)
+
+    async def is_settled(self) -> bool:
+        """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""
+        if not await self._has_no_hints():
+            return False
+        must_agree = self.cluster.database.converges or self.cluster.test.convergence_max_seconds
+        return not must_agree or await self._find_differing_ranges() == set()
+
+    def after_recovery(self) -> None:
+        if self._ranges:
+            self.recorder.observe("ranges", self._ranges)
+
+    async def before_final_reads(self, keys: Sequence[str]) -> None:
+        for probe in self._probes.values():
+            if await self._ask(probe, "homes", keys=[*keys]) is not None:
+                self.recorder.observe("quorums", {name: getattr(self._options, name) for name in ("r", "w", "pr", "pw")})
+                break
+        await self._ask_all("hints", "replica", stage="quiet")
+
+    async def after_final_reads(self) -> None:
+        world, test = self._world, self.cluster.test
+        if self._options.read_repair == "async":
+            await world.sleep(REPAIR_NS)
+        began = world.now_ns()
+        while world.now_ns() - began < test.recovery_ns:
+            if await self._has_no_hints("read"):  # the final reads can cause new hints
+                break
+            await world.sleep(OBSERVE_EVERY_NS)
+        await self._ask_all("hints", "replica", stage="read")
+        for turn in range(REST_LOOKS) if self._options.anti_entropy and test.observes else ():
+            if turn:
+                await world.sleep(int(self._options.anti_entropy_interval_seconds * 1.25e9))
+            await self._ask_all("exchanged", stage="rest")
+
+    async def _ask(self, probe: Probe, f: str, *, stage: str = "", keys: list[str] | None = None) -> Any:
+        """Calls the method `f` of a node's probe, and records the answer. Returns None if the node does not answer."""
+        meta = {"stage": stage} if stage else {}
+        invocation = Op(PROBE, "invoke", f, None, node=probe.node, meta=meta)
+        try:
+            method = getattr(probe, f)
+            answer: Any = await (method() if keys is None else method(keys))
+        except (Refused, Silence) as problem:
+            self.recorder.invoke(invocation)
+            self.recorder.complete(
+                invocation.completed("fail", error=str(problem) or type(problem).__name__)
+            )
+            return None
+        more: dict[str, Any] = {}
+        if f == "replica":
+            answer, deleted = answer
+            more = {"deleted": deleted} if deleted else {}
+        # Record the request and the answer together, because requests to several nodes may overlap.
+        self.recorder.invoke(invocation)
+        self.recorder.complete(invocation.completed("ok", answer, **meta, **more))
+        return answer
+
+    async def _ask_all(self, *methods: str, stage: str) -> None:
+        """Asks every node the same questions, and records the answers. `methods` are names of methods of `Probe`."""
+        for f in methods:
+            for node in self._probes:
+                await self._ask(self._probes[node], f, stage=stage)
+
+    async def _has_no_hints(self, stage: str = "") -> bool:
+        """Returns True if all nodes answer that they have no hints left."""
+        return all([await self._ask(self._probes[node], "hints", stage=stage) == [] for node in self._probes])
+
+    async def _find_differing_ranges(self) -> set[str] | None:
+        """Returns the token ranges whose home replicas have different digests. Returns None if a node does not answer."""
+        try:
+            ranges = self._ranges = await next(iter(self._probes.values())).ranges()
+        except (Refused, Silence):
+            return None
+        digests = {node: await self._ask(self._probes[node], "digest") for node in self._probes}
+        if any(digest is None for digest in digests.values()):
+            return None
+        return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}
+

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from sunder.nemeses.membership import RingFault
 from contextlib import closing
 from typing import Any
 
 import msgspec
 
-from sunder.harness.core import transport as http
+from sunder.harness.core.transport import build_request, split_response
 from sunder.harness.core.world import BY_THE_SYSTEM, SystemFault, Unsupported, World
 from sunder.harness.core.transport import Refused, Silence
 from sunder.nemeses.custom import Custom, EndCustom
@@ -23,13 +24,13 @@ UNAVAILABLE = 503
 Ring = dict[str, Any]
 
 
-class RingNemesis:
+class RingOperator:
     """Makes membership changes, and waits until they are complete."""
 
     def __init__(self, world: World) -> None:
         self._world = world
 
-    async def inject(self, fault: SystemFault) -> Evidence:
+    async def inject(self, fault: RingFault) -> Evidence:
         """Makes a membership change. For SettleRing, waits until earlier changes are complete.
 
         Raises Unsupported if a node is unknown.
@@ -53,12 +54,6 @@ class RingNemesis:
                 return evidence
             case SettleRing():
                 return await self._settle()
-            case Custom() | EndCustom():
-                raise Unsupported(f"{tag_of(fault)} needs a database with a client of your own")
-            case _:
-                raise Unsupported(
-                    "this run was not prepared for faults on clients: add `client` to its fault families"
-                )
 
     async def _change(self, kind: str, body: dict[str, str], leave_out: str = "") -> Evidence:
         """Asks one member after another, until a member accepts or refuses the change."""
@@ -112,7 +107,7 @@ class RingNemesis:
     def _evidence(
         self, verified: bool, injected_ns: int, before: dict[str, object], after: dict[str, object]
     ) -> Evidence:
-        mechanism = BY_THE_SYSTEM.mechanism
+        mechanism = "POST to /admin/join, /admin/leave or /admin/replace on a member"
         return Evidence(verified, mechanism, injected_ns, self._world.now_ns(), before, after)
 
     async def _rings(self) -> dict[str, Ring]:
@@ -128,10 +123,10 @@ class RingNemesis:
         """Returns the status and the body of the response, or None if the node does not answer."""
         with closing(self._world.transport(node, client="operator")) as transport:
             try:
-                response = await transport.request(http.request(method, path, node, body), ASK_NS)
+                response = await transport.request(build_request(method, path, node, body), ASK_NS)
             except (Refused, Silence):
                 return None
-        status, _, content = http.parts(response)
+        status, _, content = split_response(response)
         return status, msgspec.json.decode(content)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sunder.harness.core.test import Test
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Literal
@@ -9,7 +10,6 @@ from typing import Annotated, Literal
 import msgspec
 
 from sunder.harness.common.options import Help
-from sunder.harness.config.settings import Settings
 from sunder.nemeses.fault import DESTRUCTIVE
 
 Mode = Literal["siblings", "lww"]
@@ -59,35 +59,35 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
         bool, Help("each seed changes internal constants (see `sunder docs rare-branches`)")
     ] = True
 
-    def copies_min(self, settings: Settings) -> int:
+    def copies_min(self, test: Test) -> int:
         """Returns the minimum number of nodes that store an acknowledged write."""
-        return 1 if settings.workload == "sessions" else self.w
+        return 1 if test.workload.name == "sessions" else self.w
 
-    def problems(self, s: Settings) -> Iterator[str]:
-        """Yields the reasons why these options cannot work, by themselves or together with the other settings."""
-        if self.n > s.nodes:
-            yield f"n={self.n} replicas need at least {self.n} nodes, there are {s.nodes}: lower n or raise nodes"
+    def problems(self, test: Test) -> Iterator[str]:
+        """Yields the reasons why these options cannot work, by themselves or together with the rest of the test."""
+        if self.n > test.world.nodes:
+            yield f"n={self.n} replicas need at least {self.n} nodes, there are {test.world.nodes}: lower n or raise nodes"
         for name in ("r", "w", "pr", "pw"):
             if (count := getattr(self, name)) > self.n:
                 yield f"{name}={count} answers cannot come from n={self.n} replicas: choose at most {self.n}"
-        if self.mixed_hashes and "membership" in s.families:
+        if self.mixed_hashes and "membership" in test.families:
             yield "with mixed-hashes, some nodes cannot transfer keys to each other: leave out membership, or mixed-hashes"
         if self.upgrade_to and not (Path(self.upgrade_to) / "store" / "__init__.py").is_file():
             yield f"{self.upgrade_to} does not contain the package `store`: give its parent directory"
-        if not s.unrestricted:
-            yield from self._losses(s)
+        if not test.unrestricted:
+            yield from self._losses(test)
 
-    def _losses(self, s: Settings) -> Iterator[str]:
+    def _losses(self, test: Test) -> Iterator[str]:
         """Yields a message if these faults would make even a correct store break its promises."""
-        if {"rollback", "rot"} & set(s.families) and self.reap_after_seconds < s.time_seconds:
+        if {"rollback", "rot"} & set(test.families) and self.reap_after_seconds < test.time_seconds:
             yield (
                 "rollback and rot can bring back a deleted value, which looks like a new one if its tombstone was "
                 "already removed: set `reap_after` above --time, or add --unrestricted to count lost writes without "
                 "failing the run"
             )
-        destructive = [family for family in s.families if family in DESTRUCTIVE]
-        if destructive and self.copies_min(s) < 2:
-            more = "choose a workload other than sessions" if s.workload == "sessions" else "raise w"
+        destructive = [family for family in test.families if family in DESTRUCTIVE]
+        if destructive and self.copies_min(test) < 2:
+            more = "choose a workload other than sessions" if test.workload.name == "sessions" else "raise w"
             yield (
                 f"{', '.join(destructive)} may destroy the only copy of a write that one node acknowledged: {more},"
                 " or add --unrestricted to count lost writes without failing the run"

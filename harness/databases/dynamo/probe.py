@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.harness.core import transport as http
+from sunder.harness.core.transport import build_request, split_response
 from sunder.harness.core.transport import Silence, Transport
 from sunder.workloads.body import id_of
 
@@ -31,8 +31,8 @@ class Probe:
         return msgspec.json.decode(await self._bytes(path))
 
     async def _bytes(self, path: str) -> bytes:
-        response = await self.transport.request(http.request("GET", path, self.node), PROBE_TIMEOUT_NS)
-        status, _, body = http.parts(response)
+        response = await self.transport.request(build_request("GET", path, self.node), PROBE_TIMEOUT_NS)
+        status, _, body = split_response(response)
         if status != 200:
             raise Silence(f"{path}: status {status}")
         return body

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sunder.harness.worlds.nodes.program import SITE
 import asyncio
 import logging
 import platform
@@ -32,20 +33,17 @@ UPLOAD_S = 300.0
 
 
 class Hosts(Provider):
-    name = "ssh"
-
     def __init__(
-        self, hosts: Mapping[str, Host], run_folder: Path, *, packages: Iterable[str] = (), store: bool = True
+        self, hosts: Mapping[str, Host], run_folder: Path, *, packages: Iterable[str] = ()
     ) -> None:
         """`hosts` maps the names of nodes to their hosts.
 
-        `packages` are Debian packages that the hosts must have. `store` says whether the nodes run the store and need
-        its Python packages.
+        `packages` are Debian packages that the hosts must have.
         """
         super().__init__(hosts, run_folder)
         self._hosts = dict(hosts)
         self._packages = tuple(packages)
-        self._store = store
+        self._installing: asyncio.Task[None] | None = None
         self._shells: dict[str, HostShell] = {}
         self._facts: dict[str, reservations.Facts] = {}
         self._reserved: dict[str, Host] = {}
@@ -56,16 +54,17 @@ class Hosts(Provider):
         return examine_hosts(tuple(self._hosts.values())).supports
 
     async def prepare(self) -> dict[str, str]:
-        """Reserves all hosts and installs the Python packages that the store needs. Raises NodeProblem if this fails."""
+        """Reserves all hosts. Raises NodeProblem if this fails."""
         self._folder.mkdir(parents=True, exist_ok=True)
         self._shells = {node: HostShell(host, self.run_id) for node, host in self._hosts.items()}
         await concurrently(self._reserve(node) for node in self._hosts)
-        if self._store:
-            await self._install_dependencies()
         return {node: self._facts[node].address for node in self._hosts}
 
     async def machine(self, node: str, program: Program) -> RunningNode:
         shell = self._shells[node]
+        if SITE in program.environment.get("PYTHONPATH", ""):  # the program needs sunder's Python packages
+            self._installing = self._installing or asyncio.create_task(self._install_dependencies())
+            await self._installing
         await self._unpack(shell, await asyncio.to_thread(pack, program.trees), "/")
         address = self._facts[node].address
         kind = ServiceNode if program.start else RunningNode

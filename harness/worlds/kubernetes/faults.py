@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from sunder.harness.worlds.kubernetes.world import Kubernetes
+from typing import TYPE_CHECKING, ClassVar, cast
 
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.client import Node
 from sunder.harness.core.fault import Fault
-from sunder.harness.worlds.kubernetes.helpers import CUT_S
-from sunder.harness.worlds.kubernetes.node import PodNode
 from sunder.harness.worlds.nodes.agents.host import BLOCKS
+
+if TYPE_CHECKING:  # every run imports this file, because it knows the names of all faults
+    from sunder.harness.worlds.kubernetes.node import PodNode
 
 KUBELET_PORT = 10250
 """The port at which each machine accepts connections from the API server, to run commands in pods and to forward
@@ -35,7 +37,7 @@ true
 class PodFault(Fault):
     """A fault in the network of a pod or of its machine. The helper pod on the machine ends it if the harness dies."""
 
-    world = "kubernetes"
+    world = Kubernetes
     affects = "links"
     chain: ClassVar[str]
     hooks: ClassVar[str] = "OUTPUT"
@@ -129,6 +131,8 @@ done
         return pod.run_on_machine(script)
 
     def inject(self, cluster: Cluster, node: Node) -> str:
+        from sunder.harness.worlds.kubernetes.helpers import CUT_S
+
         pod_of(cluster, node).extend_lease(CUT_S)
         return super().inject(cluster, node)
 
@@ -150,7 +154,7 @@ class DeletePod(Fault):
     """The pod is deleted. Kubernetes starts it again, perhaps on another machine."""
 
     name = "delete-pod"
-    world = "kubernetes"
+    world = Kubernetes
     affects = "processes"
 
     def inject(self, cluster: Cluster, node: Node) -> str:
@@ -164,7 +168,7 @@ class DrainMachine(Fault):
     """The pods of the database leave the machine of the node, and may not return to it until the fault ends."""
 
     name = "drain-machine"
-    world = "kubernetes"
+    world = Kubernetes
     reverts = False  # the pods stay on their new machines
     effect_seconds = 120.0
     call_seconds = 120.0
@@ -183,7 +187,7 @@ class HangVolume(Fault):
     """Writes to the volume of the pod hang, as if its storage did not answer."""
 
     name = "hang-volume"
-    world = "kubernetes"
+    world = Kubernetes
 
     def inject(self, cluster: Cluster, node: Node) -> str:
         return pod_of(cluster, node).change_volume("freeze")
@@ -208,9 +212,7 @@ def pods_of(cluster: Cluster) -> list[PodNode]:
 
 
 def pod_of(cluster: Cluster, node: Node) -> PodNode:
-    pod = cluster.running(node.name)
-    assert isinstance(pod, PodNode), node
-    return pod
+    return cast("PodNode", cluster.running(node.name))
 
 
 FAULTS = (DeletePod, DrainMachine, CutMachine, BlockApi, BlockDns, HangVolume)

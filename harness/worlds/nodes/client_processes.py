@@ -6,6 +6,8 @@ methods of the client then run in this copy.
 
 from __future__ import annotations
 
+from sunder.workloads.connection import Definite, Indefinite
+from sunder.harness.worlds.nodes.transport import NodeTransport
 import asyncio
 import contextlib
 import ctypes
@@ -19,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from functools import wraps
+from functools import cached_property, partial, wraps
 from importlib import import_module
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -42,7 +44,7 @@ class Refused(Exception):
     """Stands for an exception that the client lists in `definite`."""
 
 
-class Processes:
+class ClientProcesses:
     """The processes of a run's clients. They are killed when the current event loop ends."""
 
     def __init__(self, client: type[Client], options: Mapping[str, Any], concurrency: int) -> None:
@@ -53,11 +55,15 @@ class Processes:
                 "faults on clients need a client in a file of its own: move the class to client.py"
             )
         self._client = client
-        self._control, theirs = socket.socketpair()
+        self._options = dict(options)
         self._turn = threading.Lock()
         self._pids: dict[int, set[int]] = {}
         """The PIDs of each client. After an operation without an answer, the client continues in a new process. The old
         process stays until its call returns."""
+
+    def start_server(self) -> None:
+        """Starts the process that loads the client's code. Call this on the event loop of the run."""
+        self._control, theirs = socket.socketpair()
         with theirs:
             command = [sys.executable, "-c", f"from {__name__} import serve; serve({theirs.fileno()})"]
             path = os.pathsep.join(filter(None, sys.path))
@@ -65,7 +71,7 @@ class Processes:
                 command, pass_fds=[theirs.fileno()], env={**os.environ, "PYTHONPATH": path}
             )
         with _pipe(self._control.dup()) as pipe:
-            pipe.send((client.__module__, client.__qualname__, dict(options)))
+            pipe.send((self._client.__module__, self._client.__qualname__, self._options))
         self._ending = asyncio.get_running_loop().create_task(self._end())
 
     async def _end(self) -> None:
@@ -76,12 +82,13 @@ class Processes:
             self._server.kill()  # this also kills its clients
             self._server.wait()
 
-    def kind(self) -> type[Client]:
-        """Returns a class that runs each client in a process."""
+    @cached_property
+    def remote_client(self) -> type[Client]:
+        """A class that runs each client in a process."""
         client = self._client
         methods = {name for name, _ in inspect.getmembers(client, callable) if name[0] != "_"}
         members = {name: _remote(name, getattr(client, name)) for name in methods - vars(_Remote).keys()}
-        own = {"processes": self, "timeout_seconds": client.timeout_seconds}
+        own = {"processes": self, "timeout_seconds": self._options.get("timeout_seconds", client.timeout_seconds)}
         return type("Client", (_Remote,), {**members, **own, "__module__": client.__module__})
 
     def start(self, number: int) -> tuple[int, Connection]:
@@ -146,7 +153,7 @@ class _Remote(Client):
     """Calls the methods of a client in its process. Each call blocks, so `DriverConnection` uses a thread."""
 
     definite: ClassVar[type[Exception] | tuple[type[Exception], ...]] = (Refused,)
-    processes: ClassVar[Processes]
+    processes: ClassVar[ClientProcesses]
 
     def open(self, node: Node) -> None:
         self._pid, self._pipe = self.processes.start(self.number)
@@ -161,16 +168,18 @@ class _Remote(Client):
             self._pipe.close()
             self.processes.ended(self.number, self._pid)
 
-    def call(self, method: str, *arguments: Any) -> Any:
+    def call(self, method: str, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the user's client."""
         try:
             attributes = {"hold_seconds": self.hold_seconds}
             self._pipe.send(
-                (method, arguments, attributes | ({"number": self.number} if method == "open" else {}))
+                (method, arguments, keywords, attributes | ({"number": self.number} if method == "open" else {}))
             )
             answer, *problem = self._pipe.recv()
         except (OSError, EOFError):
             raise ConnectionError("the client was killed") from None
+        if isinstance(answer, Definite | Indefinite):
+            raise answer
         if problem:
             name, text, is_definite, is_connection = problem
             bases = [Refused] * is_definite + [ConnectionError] * is_connection
@@ -180,8 +189,8 @@ class _Remote(Client):
 
 def _remote(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(original)
-    def method(client: _Remote, *arguments: Any) -> Any:
-        return client.call(name, *arguments)
+    def method(client: _Remote, *arguments: Any, **keywords: Any) -> Any:
+        return client.call(name, *arguments, **keywords)
 
     return method
 
@@ -223,15 +232,19 @@ async def _answer(pipe: Connection, client: Client) -> None:
     thread = ThreadPoolExecutor(1)  # some drivers need the same thread for all calls
     with contextlib.suppress(EOFError, OSError):
         while True:
-            method, arguments, attributes = await asyncio.to_thread(pipe.recv)
+            method, arguments, keywords, attributes = await asyncio.to_thread(pipe.recv)
             vars(client).update(attributes)
-            function = getattr(client, method)
+            if method == "open":
+                client.transport = NodeTransport(lambda node=arguments[0]: (node.address, node.port))
+            function = partial(getattr(client, method), *arguments, **keywords)
             try:
                 if inspect.iscoroutinefunction(function):
-                    answer = await function(*arguments)
+                    answer = await function()
                 else:
-                    answer = await asyncio.get_running_loop().run_in_executor(thread, function, *arguments)
+                    answer = await asyncio.get_running_loop().run_in_executor(thread, function)
                 pipe.send((answer,))
+            except (Definite, Indefinite) as problem:
+                pipe.send((problem,))
             except Exception as problem:
                 name, _, text = describe(problem).partition(": ")
                 definite = isinstance(problem, client.definite)

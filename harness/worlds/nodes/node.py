@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sunder.harness.worlds import processes
 import asyncio
 import contextlib
 import json
@@ -26,7 +27,6 @@ from sunder.history.generator import NEVER
 
 POLL_S = 0.01
 POLL_S_MAX = 0.2
-WARN_S = 30.0
 LOG_S = 300.0
 """The maximum time to copy a log."""
 CONNECT_S = 0.3
@@ -69,22 +69,6 @@ _STOPPING = re.compile(
 
 SHARED_FOLDERS = ("/tmp", "/var/log")
 
-LOGGER = logging.getLogger(__name__)
-
-
-@contextlib.contextmanager
-def explained(name: str, reason: Callable[[], str]) -> Generator[None]:
-    """Logs a warning that says why `name` is not ready, if the `with` block takes longer than WARN_S."""
-
-    def warn() -> None:
-        LOGGER.warning("%s is still not ready after %g s: %s", name, WARN_S, reason() or "no answer")
-
-    timer = asyncio.get_running_loop().call_later(WARN_S, warn)
-    try:
-        yield
-    finally:
-        timer.cancel()
-
 
 class Peer(NamedTuple):
     """The IPv4 address of a node, the hardware address of its interface, and its other addresses."""
@@ -116,7 +100,10 @@ class NotReady(NodeProblem):
 
 
 class RunningNode:
-    """A node and its machine. One process runs the system under test. It may have children."""
+    """A node and its machine. One process runs the system under test. It may have children.
+
+    Implements `NodeControl`, which describes the methods that have no docstring here.
+    """
 
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         name: f"SIG{name} to the node's process" for name in get_args(Signal)
@@ -400,6 +387,21 @@ class RunningNode:
         kept = self.environment.items() - self.program.environment.items()
         self.program, self.environment = program, {**program.environment, **dict(kept)}
         await self.write_files()
+
+    async def wipe(self) -> None:
+        assert not self.program.start, "the disk of a database that ran before the test must not be emptied"
+        await self.signal("KILL")
+        await self.remote.check_output(f"find {shlex.quote(self.program.directory)} -mindepth 1 -delete")
+
+    async def prepare_to_join(self, addresses: Mapping[str, str], number: int) -> None:
+        assert self.program.joining is not None, self.name
+        await self.change(self.program.joining(addresses, number))
+
+    async def kill(self) -> None:
+        await processes.kill([self], time.monotonic_ns)
+
+    async def write(self, path: str, content: bytes) -> None:
+        await write_file(self.remote, path, content)
 
     async def version(self) -> str:
         """Returns the version of the running process, as its program describes it."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from sunder.harness.core.declaration import DIRECTORY
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -30,10 +31,6 @@ FOLDER = "/run/sunder"
 
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
-
-DIRECTORY = "/var/lib/sunder"
-"""The default data directory. In containers it is in memory."""
-
 
 Ready = Callable[[str, int], Awaitable[str]]
 """A function that gets a node's address and port. It returns the reason why the node cannot serve clients yet, or "" if
@@ -76,6 +73,8 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     environment: dict[str, str] = {}
     another: Callable[[str], Program] | None = None
     """A function that returns the program for another version of the system. None if there is no other version."""
+    joining: Callable[[Mapping[str, str], int], Program] | None = None
+    """A function that returns the program of a new member, from the members' addresses and the number of the join."""
 
     def is_like(self, other: Program) -> bool:
         """Whether nothing but the variable VERSION tells two programs apart, and the command does not use it."""
@@ -86,5 +85,5 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
         return mine == theirs and VERSION not in str(self.command)
 
 
-Programs = Callable[[str, dict[str, str]], Program]
+BuildProgram = Callable[[str, dict[str, str]], Program]
 """A function that creates a node's program from the node's name and the IPv4 addresses of all nodes."""

@@ -25,11 +25,11 @@ _STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.(\d{1,9})(Z|[+-]\d\d:\d
 class Provider:
     """Provides one machine for each node of a run, and cleans up afterwards."""
 
-    name: str
-    """The name of the world: `docker`, `ssh` or `kubernetes`."""
-
     other_logs: tuple[str, ...] = ()
     """The names of further logs that help to understand the nodes."""
+
+    stays_reachable = False
+    """Whether users can still connect to the nodes after the run."""
 
     def __init__(self, nodes: Iterable[str], run_folder: Path) -> None:
         """Logs are written to `run_folder`/nodes."""

@@ -1,5 +1,7 @@
 """Keeps a bash shell open in a container or on a host."""
 
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply
 import asyncio
 import secrets
 import shlex
@@ -21,19 +23,8 @@ while read -r marker size && LC_ALL=C read -rN "$size" command; do eval "$comman
 """
 
 
-class NodeProblem(MachineProblem):
-    """A problem with the machines that the nodes run on. The message says what to do."""
-
-
 class RemoteBroken(NodeProblem):
     """The shell exited or did not answer in time. The last command may still have had an effect."""
-
-
-class Reply(NamedTuple):
-    """A command's exit status, and everything that it printed."""
-
-    status: int
-    output: str
 
 
 class Remote:

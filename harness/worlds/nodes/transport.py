@@ -21,12 +21,11 @@ PING_NS = 1_000_000_000
 class NodeTransport:
     """Implements sunder.harness.core.world.Transport. Keeps the connection open between requests."""
 
-    def __init__(self, where: Callable[[], tuple[str, int]], client: str = "") -> None:
+    def __init__(self, where: Callable[[], tuple[str, int]]) -> None:
         """`where` returns the host and the port.
 
         It is called for each new connection, because the address may still be unknown when this object is created.
         """
-        self.client = client
         self._where = where
         self._connection: _Connection | None = None
         self._busy = False

@@ -1,5 +1,11 @@
 """Runs the system under test on real nodes, injects faults, and verifies each one."""
 
+from weakref import WeakSet
+from sunder.harness.core.client import Client
+from sunder.harness.core.world import Summary
+from sunder.history.recorder import Recorder
+from sunder.nemeses.client import ClientFault
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 import asyncio
 import contextlib
 import re
@@ -22,7 +28,7 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.common.tasks import explained
 from sunder.harness.worlds.nodes.observer import observe
-from sunder.harness.worlds.nodes.program import VERSION, Program, Programs
+from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.transport import NodeTransport
@@ -52,16 +58,18 @@ class NodesWorld:
     def __init__(
         self,
         nodes: Iterable[str],
-        programs: Programs,
+        programs: BuildProgram,
         provider: Provider,
         seed: int,
         *,
         families: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
+        clients: ClientProcesses | None = None,
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
 
-        `begin` is called with the nodes when all of them are ready, just before the run's clock starts.
+        `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
+        `clients`, each client runs in its own process, so that faults can pause or kill it.
         """
         self.seed = seed
         self.provider = provider
@@ -69,22 +77,19 @@ class NodesWorld:
         self._make_program = programs
         self._families = ("partition", *families)
         self._begin = begin
+        self._clients = clients
         self._nodes: dict[str, RunningNode] = {}
         self._made = {name: asyncio.Event() for name in self.nodes}
         self._ready = {name: asyncio.Event() for name in self.nodes}
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._transports: list[NodeTransport] = []
+        self._transports: WeakSet[NodeTransport] = WeakSet()
         self._one_fault = asyncio.Lock()
         self._started_ns: int | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
         self._stopping: asyncio.Future[None] | None = None
-
-    @property
-    def name(self) -> str:
-        return self.provider.name
 
     def now_ns(self) -> int:
         return 0 if self._started_ns is None else time.monotonic_ns() - self._started_ns
@@ -102,8 +107,12 @@ class NodesWorld:
         """Returns the node with this name, which must have been started."""
         return self._nodes[name]
 
-    def addresses(self) -> dict[str, str]:
-        return {name: f"http://{node.address}:{node.program.port}" for name, node in self._nodes.items()}
+    def report_to(self, recorder: Recorder) -> None:
+        """Does nothing, because real nodes show only what they are asked for."""
+
+    def summary(self) -> Summary:
+        addresses = {name: f"http://{node.address}:{node.program.port}" for name, node in self._nodes.items()}
+        return Summary(time.time_ns() - self.now_ns(), addresses if self.provider.stays_reachable else None)
 
     # Start and stop
 
@@ -144,6 +153,8 @@ class NodesWorld:
         await self.provider.check(self._nodes)
         for node in self._nodes.values():
             node.on_restart = self._put_back
+        if self._clients is not None:
+            self._clients.start_server()
         if self._begin is not None:
             await self._begin(self._nodes)
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
@@ -206,7 +217,7 @@ class NodesWorld:
     async def _stop(self) -> None:
         self._processes.end_throttling(self.nodes)
         await self.provider.settle()
-        for transport in self._transports:
+        for transport in [*self._transports]:
             transport.close()
         await asyncio.gather(
             *(self.provider.collect(name) for name in (*self.nodes, *self.provider.other_logs))
@@ -271,11 +282,17 @@ class NodesWorld:
 
     # Clients
 
+    def endpoint(self, node: str) -> tuple[str, int]:
+        return self._nodes[node].endpoint
+
+    def host(self, client: type[Client]) -> type[Client]:
+        return client if self._clients is None else self._clients.remote_client
+
     def transport(self, node: str, *, client: str) -> NodeTransport:
         """Returns a new connection to the node."""
         assert node in self.nodes, node
-        transport = NodeTransport(lambda: self._nodes[node].endpoint, client)
-        self._transports.append(transport)
+        transport = NodeTransport(lambda: self._nodes[node].endpoint)
+        self._transports.add(transport)
         return transport
 
     async def scrape(self, node: str) -> bytes | None:
@@ -347,6 +364,10 @@ class NodesWorld:
 
         Raises Unsupported if the nodes do not support the fault, and NodeProblem if the injection fails.
         """
+        if isinstance(fault, ClientFault):
+            if self._clients is None:
+                raise Unsupported("the clients have no processes of their own: add --nemesis client")
+            return await self._clients.inject(fault, self.now_ns)
         async with self._one_fault:
             await self._notice_restarts()
             if isinstance(fault, Restart):

@@ -1,7 +1,4 @@
-"""Faults on the clients of the built-in databases. These clients have no processes, so faults stop their connections.
-
-The same code works in every world.
-"""
+"""Faults on simulated clients. These clients have no processes, so faults stop their connections."""
 
 from __future__ import annotations
 
@@ -29,10 +26,11 @@ class ClientFaults:
         self.cut_off: tuple[str, ...] = ()
         """The nodes that no client can reach."""
 
-    def transport(self, node: str, *, client: int) -> Connection:
+    def wrap(self, transport: Transport, node: str, client: int) -> Connection:
+        """Returns a connection that faults can stop. `client` is the number of its process."""
         number = client % self._concurrency
         self._connected.add(number)
-        return Connection(self, self.world.transport(node, client=str(client)), node, number)
+        return Connection(self, transport, node, number)
 
     async def inject(self, fault: ClientFault | ClientLinkFault) -> Evidence:
         """Injects a fault. The fault is verified if it changes the state of a connected client, or cuts off a node."""

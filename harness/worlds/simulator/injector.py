@@ -25,7 +25,7 @@ from sunder.harness.worlds.simulator.trace import Trace
 from sunder.harness.core.world import SystemFault, Unsupported, by_others
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
-from sunder.nemeses.client import ClientLinkFault
+from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.process import ProcessFault
@@ -106,7 +106,8 @@ class FaultInjector:
             seen = await self._disks.inject(fault)
             # Do not report the number of lost writes here, because the restart after the power loss reports it.
             return replace(seen, fired=None) if isinstance(fault, faults.PowerLoss) else seen
-        if isinstance(fault, SystemFault | ClientLinkFault | faults.Quiesce):
+        assert not isinstance(fault, ClientFault | ClientLinkFault), fault
+        if isinstance(fault, SystemFault | faults.Quiesce):
             raise by_others(fault)
         match fault:
             case faults.Partition() | faults.HealPartition():

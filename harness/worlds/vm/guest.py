@@ -4,6 +4,20 @@ The state of the machine is saved when this program has loaded its modules, and 
 runs continue from the saved state, so they need time only for the test itself.
 """
 
+from dataclasses import dataclass, replace
+from sunder.harness.config.build import build_test
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.plan import Seeds
+from sunder.harness.core.runner import run_phases
+from sunder.harness.core.session import open_session
+from sunder.harness.core.test import Test
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.nodes.provider import Provider
+from sunder.harness.worlds.vm.build import NODES
+from sunder.harness.worlds.vm.containers import EmulatedContainers
+from sunder.harness.worlds.vm.world import Emulator
 import io
 import os
 import subprocess
@@ -24,12 +38,7 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common import scratch
 from sunder.harness.config import plugins
 from sunder.harness.worlds.vm.requests import HOME, Answer, Continuation, Request, Start
-from sunder.harness.core.plan import plan
-from sunder.harness.config.build import build_world
-from sunder.harness.core.runner import live
-from sunder.harness.core.session import record
 from sunder.harness.core.outcome import Progress
-from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.core import samples
 from sunder.harness.worlds import vm
 from sunder.harness.worlds.nodes.world import NodesWorld
@@ -49,6 +58,22 @@ kernel need not track connections.
 """
 
 
+@dataclass(frozen=True, kw_only=True)
+class Inside(Emulator):
+    """The emulated machine, as the harness inside it sees it."""
+
+    project: Project | None
+    """The content of the compose file, which the machine does not have."""
+
+    def read_project(self, database: Database) -> Project:
+        return self.project or Project()
+
+    def provide(self, test: Test, folder: Path) -> Provider:
+        if self.uses_images(test.database):
+            return self._provide_images(test, folder, NODES, keep=True)  # the machine ends after the run
+        return EmulatedContainers(test.nodes, folder, test.families)
+
+
 def main() -> None:
     pause_machine()
     simplify()
@@ -60,16 +85,13 @@ def main() -> None:
     for name in start.plugins:
         plugins.load(name)
     settings = start.settings
-    described: Any = SYSTEMS[settings.system]
     if start.image:
-        described.image = start.image
-    if start.project is not None:
-        # The machine does not have the compose file.
-        described.project = lambda _system: start.project  # pyright: ignore[reportUnknownLambdaType]
-    system = described(settings)
+        DATABASES[settings.system].image = start.image
+    inside = Inside(nodes=settings.nodes, spares=settings.spares, compose=settings.compose, project=start.project)
     with scratch.folder("run") as folder, open("/dev/ttyS1", "wb") as port:
         tty.setraw(port.fileno())
-        world = build_world(settings, 0, folder, system=system)
+        cluster = Cluster.open(replace(build_test(settings), world=inside, seed=0), folder)
+        world = cluster.world
         assert isinstance(world, NodesWorld)
         world.loop = uvloop.new_event_loop()
         world.loop.run_until_complete(world.start())
@@ -85,9 +107,6 @@ def main() -> None:
         request = msgspec.msgpack.decode(read_input("request"), type=Request)
         assert request.settings.seed is not None
         world.seed = request.settings.seed
-        system.settings = (
-            request.settings
-        )  # the nodes were started with only those that the saved machine depends on
 
         def tell(progress: Progress) -> None:
             port.write(msgspec.json.encode(progress) + b"\n")
@@ -96,13 +115,14 @@ def main() -> None:
         schedule = schedules.load_schedule(request.schedule) if request.schedule else None
         answer: Answer
         try:
-            test = plan(request.settings, schedule, lean=request.lean)
-            recorded = record(test, live, folder, tell, started=(system, world), seeds=seeds(request))
+            # The nodes were started with only those settings that the saved machine depends on.
+            test = build_test(request.settings, schedule, lean=request.lean)
+            cluster.database.test = replace(test, world=inside)
+            recorded = open_session(cluster, folder, tell, seeds(request)).record(run_phases)
         except (UsageError, MachineProblem) as problem:
             answer = str(problem)
         else:
-            metrics = (folder / samples.FILE).read_bytes()
-            answer = msgspec.structs.replace(recorded, samples=metrics)
+            answer = recorded, (folder / samples.FILE).read_bytes()
         port.write(ANSWER + zlib.compress(msgspec.msgpack.encode(answer), 1))
         port.flush()
         termios.tcdrain(port)
@@ -147,12 +167,13 @@ def wake_leader_first() -> None:
             Path(f"/proc/{thread}/timerslack_ns").write_text("200000000")
 
 
-def seeds(request: Request) -> Iterator[tuple[int | None, float]]:
+def seeds(request: Request) -> Seeds:
     """Yields each seed of the run, and the time at which the next one replaces it. Pauses the machine before each
     further seed.
     """
     seed, until_seconds = request.settings.seed, request.until_seconds
     while True:
+        assert seed is not None
         interrupter = subprocess.Popen([sys.executable, "-IS", interruptions.__file__, str(seed)])
         yield seed, until_seconds
         interrupter.kill()

@@ -1,5 +1,9 @@
-"""Runs tests in the emulated machine. Sends a request to sunder in the machine (run/guest.py), and reads its answer."""
+"""Runs tests in the emulated machine. Sends a request to sunder in the machine (guest.py), and reads its answer."""
 
+from sunder.harness.config.objects import make_settings, make_test
+from sunder.harness.core import samples
+from sunder.harness.core.plan import FOREVER, list_seeds
+from sunder.harness.worlds.vm.world import Emulator
 import os
 import zlib
 from collections.abc import Callable
@@ -12,13 +16,8 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common import screen
 from sunder.harness.config import own_files, plugins
-from sunder.harness.reproduce import reseeding
-from sunder.harness.core.plan import node_names
 from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.core.test import Test
-from sunder.harness.core import database as custom
-from sunder.harness.config.registry import SYSTEMS
-from sunder.harness.systems.system import System
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import images, saved
@@ -50,7 +49,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     schedule: bytes = b""
     """The schedule to replay. Empty for a new run."""
     lean: bool = False
-    until_seconds: float = reseeding.FOREVER
+    until_seconds: float = FOREVER
     """The time within the run at which the machine pauses and reads a `Continuation`."""
 
 
@@ -59,12 +58,12 @@ class Continuation(msgspec.Struct, frozen=True, kw_only=True):
 
     seed: int | None
     """This seed decides all later operations and faults. If it is None, the nodes are stopped and a shell is opened."""
-    until_seconds: float = reseeding.FOREVER
+    until_seconds: float = FOREVER
     """The time of the next pause."""
 
 
-Answer = Recorded | str
-"""The answer of the emulated machine: the recorded run, or an error message."""
+Answer = tuple[Recorded, bytes] | str
+"""The answer of the emulated machine: the recorded run with the nodes' metrics, or an error message."""
 
 
 def record_in_emulated_machine(
@@ -82,12 +81,16 @@ def record_in_emulated_machine(
             with suppress(msgspec.DecodeError):
                 progress(msgspec.json.decode(complete[-1], type=Progress))
 
-    requests = _requests(test.settings, test.schedule, lean=test.lean)
-    packed = saved.answer(*_prepared(test.settings), requests, tell, screen.note, folder)
+    settings = make_settings(test)
+    requests = _requests(settings, test.schedule, lean=test.lean)
+    packed = saved.answer(*_prepared(settings), requests, tell, screen.note, folder)
     answer: Answer = msgspec.msgpack.decode(zlib.decompress(packed), type=Answer)
     if isinstance(answer, str):
         raise UsageError(answer)
-    return answer
+    recorded, metrics = answer
+    if folder is not None and metrics:
+        (folder / samples.FILE).write_bytes(metrics)
+    return recorded
 
 
 def shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds: float) -> None:
@@ -110,27 +113,25 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
     names = [Path(name) for name in plugins.words()[1::2]]
     if other := next((name for name in names if name.suffix != ".py"), None):
         raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
-    system = SYSTEMS[settings.system](settings)
-    own = {*plugins.files(), *(_read_by(system, settings, names) if names else ())}
+    test = make_test(settings)
+    system, world = test.database, test.world
+    assert isinstance(world, Emulator), world
+    own = {*plugins.files(), *(own_files.named(plugins.watch_nodes(test)[0], names) if names else ())}
     image, project, ids, mounted = "", None, {}, {}
-    if isinstance(system, custom.System) and system.is_foreign:
-        project = system.project()
+    if world.uses_images(system):
+        project = world.read_project(system)
         if project.services:
             project, ids, mounted = images.find_images(project)
         else:
             alone, ids, _ = images.find_images(Project(services={"": Service(name="", image=system.image)}))
             image, project = alone.services[""].image, None
-    if isinstance(system, custom.System):
-        mounted |= {
-            name if Path(name).is_absolute() else _place(Path(name)): Path(name)
-            for name in system.release_folders
-        }
+    mounted |= {name if Path(name).is_absolute() else _place(Path(name)): Path(name) for name in system.releases}
     content = Content(
         (*system.packages, *system.tools), settings.system, tuple(ids.items()), plugins.requirements()
     )
     decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency", "keys")
     chosen = Settings(
-        nemesis=tuple(sorted(settings.families)), **{name: getattr(settings, name) for name in decisive}
+        nemesis=tuple(sorted(settings.nemesis)), **{name: getattr(settings, name) for name in decisive}
     )
     start = Start(
         settings=chosen,
@@ -150,35 +151,22 @@ def _place(file: Path) -> str:
     return os.path.normpath(f"{HOME}/{os.path.relpath(file)}")
 
 
-def _read_by(system: System, settings: Settings, plugins: list[Path]) -> set[Path]:
-    """Returns the user's files that the system reads when it describes its nodes.
-
-    Leaves out files that are neither in the current folder nor in the folder of a plugin.
-    """
-    names = node_names(settings)
-    opened: set[Path] = set()
-    with own_files.watched(opened):
-        for name in names:
-            system.program(name, dict.fromkeys(names, "127.0.0.1"))
-    return {*own_files.named(opened, plugins)}
-
-
 def _requests(
     settings: Settings,
     schedule: schedules.Schedule | None,
-    stop_seconds: float = reseeding.FOREVER,
+    stop_seconds: float = FOREVER,
     *,
     lean: bool = False,
 ) -> list[bytes]:
     """Returns the request for the run, and one more for each further seed."""
     # Leave out settings that cannot change the history, because a longer request would change the machine's timing.
-    sent = msgspec.structs.replace(settings, runs=Settings().runs, checkers=None, reseed=None)
+    sent = msgspec.structs.replace(settings, runs=Settings().runs, reseed=None)
     content = (
         schedules.encode_schedule(msgspec.structs.replace(schedule, config={}))
         if schedule is not None
         else b""
     )
-    (_, until_seconds), *later = reseeding.seeds(settings, schedule, stop_seconds)
+    (_, until_seconds), *later = list_seeds(make_test(settings, schedule), stop_seconds)
     first = Request(settings=sent, schedule=content, lean=lean, until_seconds=until_seconds)
     continuations = (Continuation(seed=seed, until_seconds=until) for seed, until in later)
     return [msgspec.msgpack.encode(each) for each in (first, *continuations)]

@@ -1,0 +1,197 @@
+"""`sunder.Client`: how clients talk to a database, written with the database's ordinary Python driver."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from itertools import count
+from typing import Any, ClassVar, NamedTuple, Self, cast
+
+from msgspec.structs import replace
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option, declared, option
+from sunder.harness.core.transport import Transport
+
+METHODS = {"get": "read", "put": "write"}
+"""Maps operations of the workloads to methods of the client, if the names differ."""
+
+
+SHARES = ("none", "half", "all")
+"""The possible values of `Client.follow_leader`."""
+
+
+NUMBERS = count(10_000)
+"""The numbers of clients that do not belong to a worker, such as those that look for the leader."""
+
+
+class Node(NamedTuple):
+    """One node of the database, as clients see it."""
+
+    name: str
+    """The name of the node, such as `n1`."""
+    address: str
+    """The host name or IP address at which clients reach the node."""
+    port: int
+    """The port for clients."""
+
+
+class Client:
+    """A client of the database. Each worker has its own client, connected to one node.
+
+    Write `open`, and a method for each operation that the database has. These methods decide which workloads can
+    run (`sunder docs your-database`):
+
+        read(key)                  returns the value, or None
+        write(key, value)
+        delete(key)
+        cas(key, old, new)         returns False if the value was not `old`
+        add(key, amount)           `read` then returns the sum
+        txn(operations)            returns the operations with the values that were read
+        enqueue(key, message)
+        dequeue(key)               returns a message, or None
+        send(partition, record)    returns the offset of the record
+        poll(offsets)              returns [partition, offset, record] for all records from these offsets on
+        acquire(key)               returns the fencing token if there is one, or False
+        release(key, token)        or without the token
+        watch(key, position)       returns [position, value] for all changes of the key after this position
+        generate()                 returns a new id
+        perform(f, key, value)     instead of the methods from `add` on: gets the operations of such workloads unchanged
+        leader()                   returns whether this node leads, or the name or address of the leader
+
+    If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
+    argument with the name `context`. If the methods have the keywords `r`, `pr`, `w`, `pw` or `ttl_seconds`, they also get
+    the quorums and the lifetime that the workload has chosen.
+
+    Plain methods run in a separate thread, `async` methods on the event loop. If a method raises an exception that
+    `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,
+    and the client connects again. To stay connected, raise `sunder.Definite` or `sunder.Indefinite`.
+    """
+
+    definite: ClassVar[type[Exception] | tuple[type[Exception], ...]] = ()
+    """The exceptions after which an operation certainly had no effect. After a ConnectionError, the client
+    reconnects."""
+    indefinite: ClassVar[tuple[type[Exception], ...]] = (Exception,)
+    """The exceptions after which an operation may have happened. All others are bugs of the client, and spoil the run."""
+    port: ClassVar[int] = 0
+    """The port of the database, if its `Database` does not set one."""
+    timeout_seconds: ClassVar[float] = 5.0
+    """The time limit for an operation. If there is no answer by then, the outcome is unknown. 0 means no limit."""
+    guarantees: ClassVar[Mapping[str, Any]] = {}
+    """What the database guarantees to this client, as in `Database.guarantees`."""
+    system: ClassVar[str] = ""
+    """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The attributes that are declared with `sunder.option`. Users can change them with `--option NAME=VALUE`.
+
+    A class can also list options here, such as `options = {"reads": ("quorum", "one")}`. The first value is the default."""
+
+    follow_leader: ClassVar[str] = "none"
+    """How many clients connect to the leader, as some drivers do: `none`, `half` or `all`.
+
+    Each of the other clients stays connected to one node, to test the answers of replicas and of replaced leaders.
+    """
+
+    transport: Transport
+    """An HTTP connection to the node, for `async` methods. It is set before `open`, and works in the simulator too."""
+    number: int = 0
+    """The number of this client, which no other client has. It stays the same when the client connects again, so you can
+    build names from it, such as a client id for MQTT. After a timeout, the old connection may stay open for a while."""
+    hold_seconds: float = 0
+    """How long the current operation should keep its transaction open. If a run has `--hold`, sunder chooses this time
+    at random."""
+    load: Any = None
+    """The order and the shares of the operations. By default, the workload chooses them.
+
+    Either a dict with the share of each operation, such as `{"enqueue": 3, "dequeue": 1}`, or a method that sunder
+    calls before each operation. The method gets a `sunder.Now`. It returns a dict with shares, the name of one
+    operation, an operation with its key and value, or None to wait. sunder calls the method on a separate client
+    without a connection.
+    """
+
+    def __init_subclass__(cls) -> None:
+        if isinstance(listed := vars(cls).get("options"), dict):
+            del cls.options
+            for name, given in cast("dict[str, Any]", listed).items():
+                values = (
+                    cast("Sequence[Any]", given) if given and isinstance(given, tuple | list) else (given,)
+                )
+                setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
+        options = declared(cls)
+        if "promises" in vars(cls):  # the second spelling
+            cls.guarantees = vars(cls)["promises"]
+        if inspect.isclass(cls.definite):
+            cls.definite = (cls.definite,)
+        check_attributes(cls, Client)
+        if not all(map(inspect.isclass, cls.definite)):
+            raise UsageError(
+                f"{cls.__name__} has definite = {cls.definite!r}, but it must list exception classes"
+            )
+        if cls.follow_leader not in SHARES or (cls.follow_leader != "none" and not has_leader(cls)):
+            raise UsageError(
+                f"{cls.__name__} has follow_leader = {cls.follow_leader!r}: use {', '.join(SHARES)}, and write a method `leader`"
+            )
+        if has_leader(cls):
+            shares = dict.fromkeys((cls.follow_leader, *SHARES))
+            each = option("clients that connect to the leader", *shares)
+            options["follow_leader"] = replace(each, name="follow_leader", field="follow_leader")
+        cls.options = {**cls.options, **options}
+
+    def __new__(cls, *_: Any, **__: Any) -> Self:
+        client = super().__new__(cls)
+        client.number = next(NUMBERS)
+        return client
+
+    def open(self, node: Node) -> Any:
+        """Connects to the node. If this raises an exception, the operation counts as failed."""
+
+    def close(self) -> Any:
+        """Closes the connection. By default, closes everything that `open` has stored in this object."""
+        for each in vars(self).values():
+            if callable(getattr(each, "close", None)):
+                with contextlib.suppress(Exception):
+                    each.close()
+
+
+KINDS: dict[type, tuple[Any, str]] = {
+    int: (int, "a whole number"),
+    float: ((int, float), "a number"),
+    str: (str, "text"),
+    tuple: (tuple, "a tuple, such as ('a',)"),
+    dict: (dict, "a dict"),
+}
+"""The types of values that users may set for an attribute, and a text that describes them. The key is the type of the
+attribute's default."""
+
+
+def check_attributes(cls: type, base: type) -> None:
+    """Raises UsageError if a user's class sets an attribute of `base` to a value of the wrong type."""
+    for name in vars(cls).keys() - {"__doc__"}:
+        usual: object = inspect.getattr_static(base, name, None)
+        accepted, wanted = KINDS.get(type(usual), (object, ""))
+        if not isinstance(vars(cls)[name], (accepted, property)):
+            raise UsageError(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
+
+
+@lru_cache(256)
+def takes(client: type[Client], method: str, argument: str) -> bool:
+    """Whether a method of the client has an argument with this name, such as the `context` of `write`."""
+    found = getattr(client, method, None)
+    return callable(found) and argument in inspect.signature(found).parameters
+
+
+def has_leader(client: type[Client]) -> bool:
+    """Whether clients can say which node leads."""
+    return callable(getattr(client, "leader", None))
+
+
+def describe(problem: BaseException) -> str:
+    """Returns one line of text that describes an exception.
+
+    >>> describe(KeyError("k1")), describe(ValueError())
+    ("KeyError: 'k1'", 'ValueError')
+    """
+    text = " ".join(str(problem).split())[:200]
+    return f"{type(problem).__name__}: {text}" if text else type(problem).__name__

@@ -1,0 +1,97 @@
+"""`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option, declared
+from sunder.harness.core.client import Node
+from sunder.harness.core.world import World
+from sunder.nemeses import custom
+from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
+
+if TYPE_CHECKING:
+    from sunder.harness.core.cluster.cluster import Cluster
+
+
+class Fault:
+    """A fault of your own. Write `inject`, and if the fault lasts, `heal`.
+
+    Each of `inject`, `heal` and `observe` is a shell command that runs on the node, or a method. In a command, $NODE,
+    $ADDRESS and $PORT describe the node.
+    """
+
+    name: ClassVar[str] = ""
+    """The name for `--nemesis` and in schedules. By default, the name of the class, such as `read-only` for `ReadOnly`."""
+    effect_seconds: ClassVar[float] = 5.0
+    """The maximum time from `inject` or `heal` until `observe` returns a different value."""
+    call_seconds: ClassVar[float] = 30.0
+    """The maximum time of one call of `inject`, `heal` or `observe`."""
+    affects: ClassVar[Literal["links", "processes", "database"]] = "database"
+    """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
+    reverts: ClassVar[bool] = True
+    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
+    world: ClassVar[type[World] | None] = None
+    """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The attributes that are declared with `sunder.option`. The seed chooses one of their values for each fault."""
+
+    def __init_subclass__(cls) -> None:
+        cls.options = {**cls.options, **declared(cls)}
+        if "name" not in vars(cls):
+            cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
+
+    @classmethod
+    def problem(cls, world: World) -> str:
+        """Returns why the fault cannot be injected in this world, or ""."""
+        return "" if cls.world is None or isinstance(world, cls.world) else f"{cls.name} needs --{cls.world.name}"
+
+    def inject(self, cluster: Cluster, node: Node) -> Any:
+        """Injects the fault into the node.
+
+        If the fault has no `observe`, `inject` must return evidence that the fault took effect, such as the new leader.
+        """
+        raise NotImplementedError
+
+    def heal(self, cluster: Cluster, node: Node) -> Any:
+        """Ends the fault. Also called on nodes without the fault, and again after an error."""
+
+    observe: Any = None
+    """Returns what the fault changes, such as a setting of the node. If this changes, the fault took effect."""
+
+
+CUSTOM_FAULTS: dict[str, type[Fault]] = {}
+"""The faults that users have defined, by name."""
+
+
+def add_fault(fault: type[Fault], source: str, reserved: tuple[str, ...] = ()) -> None:
+    """Adds a user's fault. Raises UsageError if it has no `inject`, or if its name is already taken."""
+    own = {name for name, each in CUSTOM_FAULTS.items() if each.__module__.startswith("sunder.harness.")}
+    if fault.name in (*FAMILIES, *FAULTS, *reserved, *own):
+        raise UsageError(f"{source}: sunder already has a fault {fault.name!r}: choose another name")
+    if fault.inject is Fault.inject:
+        raise UsageError(f"{source}: the fault {fault.__name__} has no `inject`: add a command or a method")
+    CUSTOM_FAULTS[fault.name] = fault
+    description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
+    choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}
+    instant = fault.heal is Fault.heal
+    FAMILY[fault.name] = custom.family(fault.name, description, choices, fault.affects, instant=instant)
+
+
+def command_that_heals(name: str, node: Node) -> str | None:
+    """Returns the shell command that ends a fault. Returns "" if none is needed, and None if Python code ends it."""
+    heal: Any = CUSTOM_FAULTS[name].heal
+    if CUSTOM_FAULTS[name].world:
+        return ""
+    return with_variables(heal, node) if isinstance(heal, str) else "" if heal is Fault.heal else None
+
+
+def with_variables(text: str, node: Node) -> str:
+    """Returns a shell command in which $NODE, $ADDRESS and $PORT describe the node."""
+    return f"NODE={shlex.quote(node.name)} ADDRESS={node.address} PORT={node.port}; {text}"
+
+

@@ -1,0 +1,1 @@
+"""The phases of a run, in the order in which `runner.py` calls them."""

@@ -1,0 +1,143 @@
+"""Keeps the work that continues after its fault has completed: restarts, membership changes, and heals that failed."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.world import Unsupported
+from sunder.history.cluster_state import STARTING
+from sunder.history.generator import NEVER
+from sunder.nemeses.custom import Custom, EndCustom
+from sunder.nemeses.fault import Action, Disruption, Evidence, Quiesce, is_instant, takes_nodes
+from sunder.nemeses.membership import TOO_FEW, RingFault, SettleRing
+from sunder.nemeses.process import Restart
+from sunder.nemeses.schedule import TimedFault
+from sunder.nemeses.target import nodes_in
+
+SETTLE_NS_MAX = 10_000_000_000
+"""How long a membership change waits for restarted nodes. They may need the nodes that the change lets join."""
+
+
+class Unfinished:
+    """The unfinished work of a nemesis. It is true while a node is starting, or while the members are changing."""
+
+    def __init__(
+        self, cluster: Cluster, upcoming: Callable[[], Sequence[TimedFault]], overlaps: Callable[[], bool]
+    ) -> None:
+        """`upcoming` returns the present fault and the later ones. `overlaps` says whether faults may disturb each other."""
+        self._cluster = cluster
+        self._world = cluster.world
+        self._upcoming = upcoming
+        self._overlaps = overlaps
+        self._starting: set[str] = set()
+        self._changing: asyncio.Task[Evidence] | None = None
+        self._failed: list[EndCustom | SettleRing] = []
+        """Heals that failed, perhaps because of another fault."""
+
+    def __bool__(self) -> bool:
+        return bool(self._starting or self._changing)
+
+    async def make_room_for(self, fault: Action) -> None:
+        """Waits before a fault that takes nodes away, so that too few nodes do not remain by accident."""
+        await self.await_changes(self._patience_ns())
+        if self._changing and isinstance(fault, RingFault):
+            raise Unsupported("an earlier change of the members has not ended")
+        await self.await_nodes()
+        self._starting -= {*nodes_in(fault)}
+
+    def _patience_ns(self) -> int:
+        """Returns until when to wait for nodes. Then a fault is due that need not wait for them.
+
+        Faults that take further nodes away wait, and so do the heals of these faults.
+        """
+        planned = self._upcoming()
+        if not planned or isinstance(planned[0].fault, Quiesce):
+            return NEVER
+        taken = {*nodes_in(planned[0].fault)} if takes_nodes(planned[0].fault) else set[str]()
+        for each in planned[1:]:
+            hit = {*nodes_in(each.fault)}
+            if takes_nodes(each.fault):
+                taken |= hit
+            elif isinstance(each.fault, Disruption) or not hit or not hit <= taken:
+                return self._world.now_ns() + each.time - planned[0].time
+        return NEVER
+
+    # Restarts
+
+    async def restart(self, fault: Restart, until_ns: int = NEVER) -> Evidence:
+        """Starts nodes, and waits for them until the next fault is due."""
+        evidence = await self._world.inject(fault, min(until_ns, self._patience_ns()))
+        self._starting -= {*fault.nodes}
+        self._starting |= {node for node, seen in evidence.after.items() if seen == STARTING}
+        return evidence
+
+    def expect_restart(self, fault: Custom) -> None:
+        """Notes the nodes that come back by themselves. For example, Kubernetes starts a deleted pod again."""
+        if takes_nodes(fault) and is_instant(fault):
+            self._starting |= {*fault.nodes}
+
+    async def await_nodes(self, until_ns: int = NEVER) -> None:
+        """Waits until the restarted nodes answer."""
+        nodes = tuple(self._starting)
+        self._starting.clear()
+        if nodes:
+            with suppress(NodeProblem):  # the final heals report a node that does not start
+                await self.restart(Restart(nodes), until_ns)
+
+    # Membership changes
+
+    async def settle(self, fault: SettleRing) -> Evidence:
+        """Completes the membership changes, for example lets a node join. They continue if another fault is due earlier."""
+        await self.await_changes(self._patience_ns())
+        if self._changing:
+            return self._continues(self._world.now_ns())
+        await self.await_nodes(self._world.now_ns() + SETTLE_NS_MAX)
+        changes, until_ns = self._cluster.database.change_members(self._cluster, fault), self._patience_ns()
+        if until_ns == NEVER:
+            return self._note_changes(await changes)
+        injected_ns = self._world.now_ns()
+        self._changing = self._world.spawn(changes, name="membership")
+        return await self._await_changing(until_ns) or self._continues(injected_ns)
+
+    async def await_changes(self, until_ns: int) -> None:
+        """Waits until the membership changes in the background have ended, but at most until `until_ns`."""
+        with suppress(NodeProblem):  # the final heals repeat the changes
+            await self._await_changing(until_ns)
+
+    async def _await_changing(self, until_ns: int) -> Evidence | None:
+        if self._changing is None:
+            return None
+        alarm = asyncio.ensure_future(self._world.sleep(max(0, until_ns - self._world.now_ns())))
+        await asyncio.wait([self._changing, alarm], return_when=asyncio.FIRST_COMPLETED)
+        alarm.cancel()
+        if not self._changing.done():
+            return None
+        changing, self._changing = self._changing, None
+        return self._note_changes(await changing)
+
+    def _continues(self, injected_ns: int) -> Evidence:
+        return Evidence(False, "the changes continue", injected_ns, self._world.now_ns())
+
+    def _note_changes(self, evidence: Evidence) -> Evidence:
+        """Makes sure that membership changes are repeated if another fault may have prevented them."""
+        self.forget(SettleRing())
+        if evidence.after.get("refused") == TOO_FEW or (self._overlaps() and not evidence.verified):
+            self.repeat_later(SettleRing())
+        return evidence
+
+    # Heals that failed
+
+    def repeat_later(self, heal: EndCustom | SettleRing) -> None:
+        self._failed.append(heal)
+
+    def forget(self, heal: Action) -> None:
+        self._failed = [each for each in self._failed if each != heal]
+
+    def take_failed_heals(self) -> list[EndCustom | SettleRing]:
+        """Returns the heals to repeat now. There are none while nodes are starting or joining."""
+        if self:
+            return []
+        failed, self._failed = self._failed, []
+        return failed

@@ -1,0 +1,102 @@
+"""Finds out whether a test is possible, before any node starts."""
+
+from collections.abc import Iterator
+
+from sunder.checkers.health.faults import BACKUP
+from sunder.harness.common.errors import unknown
+from sunder.harness.core import guarantees
+from sunder.harness.core.client import Node, has_leader, takes
+from sunder.harness.core.declaration import DAMAGES, NEEDED
+from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.test import Test
+from sunder.nemeses.fault import FAMILIES, FAMILY
+from sunder.nemeses.membership import MEMBERS_MIN
+from sunder.workloads import WORKLOADS
+from sunder.workloads.pass_through import PassThrough
+from sunder.workloads.several import Several, overlap, parts_of
+from sunder.workloads.workload import Options
+
+START_ORDERS = ("together", "first-alone", "one-by-one")
+
+
+def find_problems(test: Test) -> Iterator[str]:
+    """Yields the reasons why a test cannot run, each with what to do. Stop at the first one: it may cause errors."""
+    yield from _of_workload(test)
+    yield from _of_class(test)
+    yield from test.world.problems(test)
+    yield from _of_faults(test)
+    yield from test.database.problems()
+    yield from _of_limits(test)
+
+
+def _of_workload(test: Test) -> Iterator[str]:
+    database, workload = test.database, test.workload
+    if isinstance(workload, Several) and (both := overlap(workload, Options(keys=test.keys))):
+        yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
+    # A database that keeps siblings can run every workload that only reads and writes keys.
+    keeps_siblings = takes(database.client_type(), "write", "context")
+    is_listed = {part.name for part in parts_of(workload)} <= {*database.workloads}
+    if not is_listed and (isinstance(workload, PassThrough) or not keeps_siblings):
+        yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(database.workloads)}"
+    if test.hold_seconds and not isinstance(workload, PassThrough):
+        yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
+
+
+def _of_class(test: Test) -> Iterator[str]:
+    """Yields the mistakes in the class of the database."""
+    database, name = test.database, test.database.name
+    if problem := guarantees.problem_of_exits(database):
+        yield problem
+    for kind, names, known in (
+        ("workload", database.levels(), WORKLOADS),
+        ("fault", database.excluded_faults, FAMILIES),
+        ("fault", database.survives, DAMAGES),
+        ("fault", [each.fault for each in database.expected_exits], FAMILY),
+    ):
+        yield from (f"{name} names an {unknown(kind, each, known)}" for each in names if each not in known)
+    if database.start_order not in START_ORDERS:
+        yield f"{name} has an {unknown('start_order', database.start_order, START_ORDERS)}"
+    if not (database.standbys_serve or has_leader(database.client_type())):
+        yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
+    try:
+        database.guarantees_by_checker(test.workload)
+    except ValueError as problem:
+        yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
+
+
+def _of_faults(test: Test) -> Iterator[str]:
+    database, world, families = test.database, test.world, set(test.families)
+    refused = database.refused_faults()
+    if excluded := [f"{family} ({refused[family]})" for family in test.families if family in refused]:
+        yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
+    if BACKUP in families and not database.defines("restore"):
+        yield f"{database.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"
+    if {BACKUP, "membership"} <= families:
+        yield "a restore starts all nodes, even those that have left the cluster: remove `backup` or `membership`"
+    if world.finds_running_nodes(database) or not database.isolated:
+        for name in [family for family in test.families if family in CUSTOM_FAULTS]:
+            if name == BACKUP:
+                yield "sunder restores backups only on nodes that it starts: leave out backup"
+            elif command_that_heals(name, Node("", "", 0)) is None:
+                yield (
+                    f"the fault {name} is ended by Python code, which cannot run if sunder is killed: "
+                    "if the nodes were already running before the test, write `heal` as a shell command"
+                )
+    if world.nodes == 1 and {"partition", "network"} & families:
+        yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
+    if "membership" in families and not (database.defines("join") or world.spares or world.nodes > MEMBERS_MIN):
+        yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
+    if test.script is not None and (test.swarm or test.creeping_rot):
+        yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"
+    if test.creeping_rot and families != {"rot", "kill"}:
+        yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
+
+
+def _of_limits(test: Test) -> Iterator[str]:
+    database = test.database
+    if test.reseed and test.reseed[-1][0] >= test.time_seconds:
+        yield f"another seed has no effect from {test.time_seconds:g} s on, because clients stop then: choose an earlier time"
+    if test.preload_mb and not all(hasattr(database.client_type(), f) for f in NEEDED["register"]):
+        yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
+    if test.convergence_max_seconds and "convergence" not in database.guarantees_by_checker(test.workload):
+        yield f"the workload {test.workload.name} has no read with which replicas could be compared: leave out --convergence-max"

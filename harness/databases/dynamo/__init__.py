@@ -1,0 +1,1 @@
+"""The built-in Dynamo store as a database under test. The store itself is in `store/`."""

@@ -1,0 +1,106 @@
+"""The client of the built-in store. It speaks the store's HTTP protocol (docs/reference/http.md)."""
+
+import re
+from functools import lru_cache
+from urllib.parse import quote
+
+import msgspec
+
+from sunder.harness.core.client import Client, Node
+from sunder.harness.core.transport import build_request, send_request, split_response
+from sunder.harness.databases.dynamo.probe import BUCKET
+from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
+
+TIMEOUT_NS = 2_000_000_000
+"""It is longer than the coordinator's timeout, so that clients still receive the coordinator's error."""
+
+_NUMBER = re.compile(rb'{"id":(\d+)} *')
+"""How a number is stored. Like all other values it is JSON with an id, so that probes and invariants can trace it."""
+
+_listed = msgspec.json.Decoder(list[bytes | None]).decode
+"""Decodes the JSON list of a key's siblings. `null` stands for a tombstone."""
+
+
+class DynamoClient(Client):
+    """Reads and writes keys through one node."""
+
+    timeout_seconds = 0  # each request has its own time limit
+    indefinite = ()
+
+    value_bytes: int = 0
+    """The minimum size of written values. Shorter values are padded with spaces."""
+    returnbody: bool = True
+    """Whether the response to a write contains the key's values."""
+
+    async def open(self, node: Node) -> None:
+        self._node = node.name
+
+    async def read(self, key: str, r: int | None = None, pr: int | None = None) -> Siblings:
+        query = _query(r=r, pr=pr)
+        target = f"{_path(key)}?{query[1:]}" if query else _path(key)
+        status, siblings = await self._ask(build_request("GET", target, self._node))
+        if status not in (200, 300, 404):
+            raise Indefinite(f"status {status}")
+        return siblings
+
+    async def write(
+        self,
+        key: str,
+        value: Value,
+        context: str | None,
+        w: int | None = None,
+        pw: int | None = None,
+        ttl_seconds: int | None = None,
+    ) -> Siblings | None:
+        body = (f'{{"id":{value}}}' if isinstance(value, int) else value).encode().ljust(self.value_bytes)
+        return await self._change("PUT", key, body, context, _query(w=w, pw=pw, ttl_seconds=ttl_seconds))
+
+    async def delete(
+        self, key: str, context: str | None, w: int | None = None, pw: int | None = None
+    ) -> Siblings | None:
+        return await self._change("DELETE", key, b"", context, _query(w=w, pw=pw))
+
+    async def _change(self, method: str, key: str, body: bytes, context: str | None, query: str) -> Siblings | None:
+        more = f"X-Causal-Context: {context}\r\n" if context else ""
+        target = f"{_path(key)}?returnbody={str(self.returnbody).lower()}{query}"
+        status, siblings = await self._ask(build_request(method, target, self._node, body, more))
+        if status in (200, 204, 300):
+            return siblings if self.returnbody else None
+        if 400 <= status < 500:
+            raise Definite(f"status {status}")
+        raise Indefinite(f"status {status}")
+
+    async def _ask(self, payload: bytes) -> tuple[int, Siblings]:
+        return parse_siblings(await send_request(self.transport, payload, TIMEOUT_NS))
+
+
+def parse_siblings(response: bytes) -> tuple[int, Siblings]:
+    """Returns the HTTP status and the siblings (concurrent values) from a response about a key."""
+    status, head, body = split_response(response)
+    _, _, after = head.partition(b"\r\nX-Causal-Context: ")
+    context = after.partition(b"\r\n")[0].decode("latin-1") or None
+    truncated = b"\r\nX-Clock-Truncated: true" in head
+    match status:
+        case 200:
+            return status, Siblings((_value(body),), context, False, truncated)
+        case 300:
+            listed = _listed(body)
+            values = tuple([_value(v) for v in listed if v is not None])
+            return status, Siblings(values, context, None in listed, truncated)
+        case _:
+            return status, Siblings((), context, context is not None, truncated)
+
+
+@lru_cache(4_096)
+def _path(key: str) -> str:
+    return f"/kv/{BUCKET}/{quote(key, safe='')}"
+
+
+def _value(body: bytes) -> Value:
+    number = _NUMBER.fullmatch(body)
+    return int(number[1]) if number else body.decode("utf-8", "surrogateescape")
+
+
+def _query(**parameters: int | None) -> str:
+    """Returns all parameters except those that are None, in the form of a URL query."""
+    return "".join([f"&{name}={count}" for name, count in parameters.items() if count is not None])

@@ -1,0 +1,123 @@
+"""`sunder.Docker`: each node is a container on this machine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from sunder.harness.core.database import Database
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import Diagnosis
+from sunder.harness.worlds.real import RealWorld, has_program
+import sys
+from sunder.harness.common import screen
+
+if TYPE_CHECKING:
+    from sunder.harness.worlds.containers.compose import Project
+    from sunder.harness.worlds.nodes.provider import Provider
+
+
+@dataclass(frozen=True, kw_only=True)
+class ContainerWorld(RealWorld):
+    """A world whose nodes are containers: from packages, from an image, or from a compose file."""
+
+    is_disposable = True
+
+    compose: str | None = None
+    """The compose file that starts the database. By default, the database's attribute `compose` names it."""
+
+    def find_compose_file(self, database: Database) -> Path | None:
+        if self.compose:
+            return Path(self.compose)
+        file = sys.modules[type(database).__module__].__file__
+        return Path(file or ".").parent / database.compose if database.compose else None
+
+    def read_project(self, database: Database) -> Project:
+        """Returns the services of the compose file, if there is one. Raises UsageError if the file is invalid."""
+        from sunder.harness.worlds.containers import compose
+
+        file = self.find_compose_file(database)
+        return compose.read_project(file) if file else compose.Project()
+
+    def name_nodes(self, database: Database) -> tuple[str, ...]:
+        return self.read_project(database).nodes or super().name_nodes(database)
+
+    def uses_images(self, database: Database) -> bool:
+        return bool(database.image) or not self.starts_programs(database)
+
+    def starts_programs(self, database: Database) -> bool:
+        return super().starts_programs(database) and self.find_compose_file(database) is None
+
+    def problems(self, test: Test) -> Iterator[str]:
+        yield from super().problems(test)
+        database = test.database
+        if database.start_order != "together" and self.find_compose_file(database):
+            yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {database.name}"
+
+    def missing(self, database: Database) -> Iterator[str]:
+        if not (has_program(database) or self.uses_images(database)):
+            yield f"{database.name} does not say where its nodes come from: add --compose FILE or --containers NAMES, or `image` to its class"
+
+    def _provide_images(self, test: Test, folder: Path, tools: str, *, keep: bool) -> Provider:
+        """Returns the provider of containers with the database's own images. `tools` is the image that injects faults."""
+        from sunder.harness.worlds.containers.foreign import ForeignContainers
+
+        database = test.database
+        return ForeignContainers(
+            test.nodes,
+            tools,
+            folder,
+            project=self.read_project(database),
+            running=self.finds_running_nodes(database),
+            families=test.families,
+            leave_running=keep,
+            data=database.data,
+            data_mb=database.data_mb,
+        )
+
+
+@dataclass(frozen=True, kw_only=True)
+class Docker(ContainerWorld):
+    """Runs each node in a container of the local Docker engine."""
+
+    name = "docker"
+
+    containers: tuple[str, ...] = ()
+    """The names of running containers. They are the nodes, and continue after the test."""
+    leave_running: bool = False
+    """Whether new containers continue after the test. `sunder reap` removes them."""
+
+    def name_nodes(self, database: Database) -> tuple[str, ...]:
+        return tuple(self.containers) or super().name_nodes(database)
+
+    def finds_running_nodes(self, database: Database) -> bool:
+        return bool(self.containers)
+
+    def missing(self, database: Database) -> Iterator[str]:
+        yield from super().missing(database)
+        if self.compose and self.containers:
+            yield "--compose starts containers, but --containers names running containers: leave one of them out"
+
+    def provide(self, test: Test, folder: Path) -> Provider:
+        from sunder.harness.worlds.containers.engine import open_engine
+        from sunder.harness.worlds.containers.image import with_packages
+        from sunder.harness.worlds.containers.provider import Containers
+
+        database, keep = test.database, self.leave_running
+        with open_engine() as client:
+            image = with_packages(client, database.packages, screen.note)
+        if self.uses_images(database):
+            provider = self._provide_images(test, folder, image, keep=keep)
+        else:
+            provider = Containers(
+                test.nodes, image, folder, families=test.families, leave_running=keep, isolated=database.isolated
+            )
+        provider.stays_reachable = keep
+        return provider
+
+    def diagnose(self) -> Diagnosis:
+        from sunder.harness.worlds.containers.provider import examine_containers
+
+        return examine_containers()

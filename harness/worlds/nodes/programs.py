@@ -1,0 +1,209 @@
+"""Turns the class of a database into the program of each node: its command, files, environment and releases."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path, PurePosixPath
+from typing import Any, TypeVar
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import Node, describe
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.declaration import DIRECTORY
+from sunder.harness.core.transport import build_request
+from sunder.harness.core.world import Unsupported
+from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, ENDED, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.program import FOLDER, HOME, JARS, SDK_OUTPUT, VERSION, Program, Ready
+from sunder.harness.worlds.nodes.transport import answers_http
+from sunder.harness.worlds.real import RealWorld
+
+_Answer = TypeVar("_Answer")
+
+RELEASES = f"{HOME}/releases"
+"""The folder on every node that contains copies of the user's unpacked releases. Each copy has a number as its name."""
+
+OF_SUNDER = frozenset(("bash", "sh", "sleep", "python3", "python3.11"))
+"""The programs that sunder itself runs on every node."""
+
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+OPENED = (
+    "java.io",
+    "java.lang",
+    "java.lang.reflect",
+    "java.nio",
+    "jdk.internal.misc",
+    "jdk.internal.ref",
+    "sun.nio.ch",
+)
+"""Internal Java packages that databases use. Without `--add-opens`, Java denies access to them."""
+
+JAVA = {
+    "CLASSPATH": f"{FOLDER}:{JARS}/*:/usr/share/java/*",
+    "JDK_JAVA_OPTIONS": "-XX:TieredStopAtLevel=1 -XX:ActiveProcessorCount=1 "
+    "-XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
+    + "".join(f" --add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED),
+}
+"""Environment variables for Java. With them, Java finds the node's files and jars, starts faster and needs less memory."""
+
+
+@dataclass(frozen=True)
+class Programs:
+    """Makes the programs of a cluster. `database` differs from the cluster's after an upgrade or a join."""
+
+    cluster: Cluster
+    world: RealWorld
+    database: Database
+
+    def build(self, node: str, addresses: Mapping[str, str]) -> Program:
+        """Returns the program of a node. `addresses` has the address of every node.
+
+        Raises UsageError if a method of the database's class fails.
+        """
+        database = self.database
+        nodes = tuple(Node(name, address, database.client_port) for name, address in addresses.items())
+        own = next(each for each in nodes if each.name == node)
+        files, trees = self._call(self._files, own, nodes)
+        return Program(
+            start=database.start if self.world.finds_running_nodes(database) else "",
+            stop=database.stop,
+            logs=tuple(database.logs),
+            image=database.image,
+            command=self._command(own, nodes),
+            environment=self._environment(own, nodes),
+            trees=self._release_trees() | trees,
+            files=files,
+            directory=database.data or DIRECTORY,
+            directory_mb=database.data_mb,
+            port=database.client_port,
+            ready=self._readiness(node),
+            scrape=build_request("GET", database.metrics_path, node) if database.metrics_path else b"",
+            after=self._starts_after(node, [*addresses]),
+            start_seconds=database.start_seconds,
+            restart_seconds=database.restart_seconds,
+            another=lambda version: self._upgrade(version).build(node, addresses),
+            joining=lambda members, number: self._with(joins=number).build(node, members),
+        )
+
+    def _with(self, **attributes: Any) -> Programs:
+        return replace(self, database=self.database.replace(**attributes))
+
+    def _upgrade(self, version: str) -> Programs:
+        """Returns the programs of another version. Raises Unsupported if the user did not name this version."""
+        if problem := self.world.upgrade_problem(self.database, version):
+            raise Unsupported(problem)
+        if version:
+            return self._with(version=self.database.options()["version"].read(version))
+        return self._with(release=self.database.upgrade_to)
+
+    def _command(self, own: Node, nodes: Sequence[Node]) -> str | Sequence[str]:
+        database = self.database
+        command = self._call(database.command, own, nodes)
+        if not database.arguments:
+            return _together(command) if isinstance(command, Mapping) else command
+        if not isinstance(command, str):
+            raise UsageError(
+                f"{database.name} has no single command to which `arguments` could be added: leave them out"
+            )
+        return f"{command} {database.arguments}"
+
+    def _environment(self, own: Node, nodes: Sequence[Node]) -> dict[str, str]:
+        database = self.database
+        usual = {} if self.world.uses_images(database) else dict(JAVA)
+        usual[VERSION] = f"{database.release or getattr(database, 'version', '')}"
+        if database.release in self._releases:
+            place = f"{RELEASES}/{self._releases.index(database.release)}"
+            usual["PATH"] = f"{place}/bin:{place}:{PATH}"
+        return {**usual, **self._call(database.environment, own, nodes)}
+
+    def _files(self, own: Node, nodes: Sequence[Node]) -> tuple[dict[str, bytes], dict[str, Path]]:
+        """Returns the content of each file, and each local folder, by their full paths on the node."""
+        files, trees = dict[str, bytes](), dict[str, Path]()
+        for name, file in self.database.files(own, nodes).items():
+            path = str(PurePosixPath(FOLDER, name))
+            if isinstance(file, Path) and file.is_dir():
+                trees[path] = file
+            else:
+                content = file.read_bytes() if isinstance(file, Path) else file
+                files[path] = content.encode() if isinstance(content, str) else content
+        return files, trees
+
+    def _call(
+        self, method: Callable[[Node, Sequence[Node]], _Answer], own: Node, nodes: Sequence[Node]
+    ) -> _Answer:
+        """Calls a method that describes a node. If it fails, raises UsageError, because users write these methods."""
+        try:
+            return method(own, nodes)
+        except Exception as raised:
+            raise UsageError(
+                f"`{method.__name__.lstrip('_')}` of {self.database.name} failed: {describe(raised)}"
+            ) from raised
+
+    def _starts_after(self, node: str, nodes: Sequence[str]) -> str:
+        """Returns the node that must accept clients before this one starts, or ""."""
+        position, order = nodes.index(node), self.database.start_order
+        if not position or order == "together":
+            return ""
+        return nodes[position - 1 if order == "one-by-one" else 0]
+
+    def _readiness(self, node: str) -> Ready:
+        async def connects(address: str, port: int) -> str:
+            # Check the port first, because some drivers connect only when they are first used.
+            closed = await connection_problem(address, port)
+            return closed or await self.cluster.explain_obstacle(Node(node, address, port))
+
+        path = self.database.health_path
+        check = answers_http(build_request("GET", path, node)) if path else connects
+
+        async def ready(address: str, port: int) -> str:
+            problem = await check(address, port)
+            return "" if problem and await self.cluster.is_standby(node) else problem
+
+        return ready
+
+    # Releases
+
+    @property
+    def _releases(self) -> list[str]:
+        return self.cluster.database.releases
+
+    def _release_trees(self) -> dict[str, Path]:
+        found = {f"{RELEASES}/{i}": Path(folder).resolve() for i, folder in enumerate(self._releases)}
+        # Some programs, such as those of conda-forge, find their files only in the folder where they were installed.
+        own = {str(folder): folder for folder in found.values()} if self.world.is_disposable else {}
+        return {**found, **own}
+
+    async def check_releases(self, node: RunningNode) -> None:
+        """Raises UsageError if the folders of the releases do not contain the programs that a node runs."""
+        if not self._releases:
+            return
+        name, release = self.database.name, self.database.release
+        printed = (await node.remote.run("readlink /proc/[0-9]*/exe")).output.split()
+        places = tuple(f"{tree}/" for tree in self._release_trees())
+        if release and not any(path.startswith(places) for path in printed):
+            raise UsageError(f"{name} runs no program from {release}: name the folder that contains its program")
+        programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
+        for folder in map(Path, self._releases):
+            if not any((folder / place / each).exists() for place in ("", "bin") for each in programs):
+                raise UsageError(
+                    f"{folder} contains none of the running programs: name the folder of an unpacked release"
+                )
+
+
+def _together(commands: Mapping[str, str]) -> str:
+    """Returns a shell command that runs several programs. It records each exit, and starts the program again.
+
+    A program that exits with the status 0 before the run has done its job. It runs once at each start of the node.
+    """
+    kept = (
+        f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "
+        f"set -- $? {shlex.quote(name)}; "
+        f"[ $1 = 0 ] && [ ! -e {BEGUN} -o -e {BEGUN}-after-{number} ] && : >{BEGUN}-after-{number} && break; "
+        "echo $2 ended with status $1, and starts again; "
+        f"echo $1 $2 >>{PurePosixPath(ENDED).name}; sleep 1; done &"
+        for number, (name, command) in enumerate(commands.items())
+    )
+    return "\n".join([*kept, "wait"])

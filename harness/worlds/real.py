@@ -1,0 +1,102 @@
+"""The base of all worlds whose nodes are real processes. Such worlds differ only in where they find machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, ClassVar
+
+from sunder.harness.common import scratch
+from sunder.harness.common.errors import unknown
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import World
+
+if TYPE_CHECKING:
+    from sunder.harness.worlds.nodes.node import RunningNode
+    from sunder.harness.worlds.nodes.provider import Provider
+    from sunder.harness.worlds.nodes.world import NodesWorld
+
+
+@dataclass(frozen=True, kw_only=True)
+class RealWorld(World):
+    """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
+
+    is_disposable: ClassVar[bool] = False
+    """Whether sunder makes new machines for each run. Their data directories are then in memory."""
+
+    def provide(self, test: Test, folder: Path) -> Provider:
+        """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""
+        raise NotImplementedError
+
+    def uses_images(self, database: Database) -> bool:
+        """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
+        return bool(database.image)
+
+    def starts_programs(self, database: Database) -> bool:
+        """Whether sunder decides which program each node runs, so that it can change the program."""
+        return not self.finds_running_nodes(database)
+
+    def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
+        from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+        from sunder.harness.worlds.nodes.programs import Programs
+        from sunder.harness.worlds.nodes.world import NodesWorld
+
+        test, database = cluster.test, cluster.database
+        programs = Programs(cluster, self, database)
+
+        async def begin(nodes: Mapping[str, RunningNode]) -> None:
+            await concurrently(map(programs.check_releases, nodes.values()))
+            await cluster.begin()
+
+        clients = ClientProcesses(database.client_type(), database.client_options, test.concurrency)
+        return NodesWorld(
+            test.nodes,
+            programs.build,
+            self.provide(test, folder or scratch.until_exit("run")),
+            test.seed,
+            families=test.families,
+            begin=begin,
+            clients=clients if "client" in test.families else None,
+        )
+
+    def problems(self, test: Test) -> Iterator[str]:
+        database, name = test.database, test.database.name
+        is_given = self.uses_images(database) or self.finds_running_nodes(database)
+        for option in ("release", "upgrade_to", "arguments"):
+            if is_given and getattr(database, option):
+                yield f"{option} has no effect on nodes that come from an image or are already running: leave it out"
+        for option in ("release", "upgrade_to"):
+            if (folder := getattr(database, option)) and not Path(folder).is_dir():
+                yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
+        if "membership" in test.families and not (self.starts_programs(database) and (database.data or not database.image)):
+            yield (
+                "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
+                f"add them to {name}, or leave out membership"
+            )
+        if not database.client_port:
+            yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
+        if self.nodes < database.nodes_min and self.starts_programs(database):
+            yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"
+        if test.preload_mb > database.data_mb and self.is_disposable and database.data:
+            yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` of {name}"
+
+    def upgrade_problem(self, database: Database, version: str) -> str:
+        if not self.starts_programs(database):
+            return "sunder can upgrade only nodes that it starts from `image` or `command`"
+        known = database.options().get("version")
+        if not version:
+            needed = "an upgrade needs the new version: add --option upgrade_to=FOLDER"
+            return "" if database.upgrade_to else needed + (", or `version` to the fault" if known else "")
+        if known is None:
+            return f"{database.name} has no option `version` in its class: add --option upgrade_to=FOLDER instead"
+        choices = [str(each) for each in known.form.choices]
+        return "" if version in choices else str(unknown("version", version, choices))
+
+
+def has_program(database: Database) -> bool:
+    """Whether the class of a database says which program its nodes run."""
+    return bool(database.packages) or database.defines("command")

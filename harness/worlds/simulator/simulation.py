@@ -1,0 +1,338 @@
+"""The simulated world, with nodes, clients and faults on one deterministic event loop.
+
+Everything depends only on the seed, the nodes' code and the calls of the harness. If these are the same in two runs, the
+runs have the same hash in `trace`, even in different processes.
+"""
+
+from sunder.harness.core.client import Client
+from sunder.harness.core.transport import Transport
+from sunder.harness.core.world import NodeControl, Summary, Unsupported
+from sunder.history.recorder import Recorder
+from sunder.nemeses.client import ClientFault, ClientLinkFault
+from sunder.harness.worlds.simulator.client_faults import ClientFaults
+import asyncio
+import contextlib
+import gc
+import signal
+import traceback
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache, partial
+from types import FrameType
+from typing import Any
+
+import msgspec
+
+from sunder.harness.common.processes import handling, interruptible
+from sunder.harness.worlds.link_quality import Train, link_states
+from sunder.harness.common.draws import Draws, Latencies, table_of
+from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
+from sunder.harness.worlds.simulator.loop import SimLoop
+from sunder.harness.worlds.simulator.network import Network
+from sunder.harness.worlds.simulator.processes import SimProcess
+from sunder.harness.worlds.simulator.promises import Promises
+from sunder.harness.worlds.simulator.reachability import Reachability
+from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
+from sunder.harness.worlds.simulator.situations import Situations
+from sunder.harness.worlds.simulator.trace import Trace
+from sunder.harness.core.world import BY_THE_SYSTEM, Output, Support, Written
+from sunder.history import alarms
+from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
+from sunder.history.generator import NEVER
+from sunder.history.stored import without_gc
+from sunder.nemeses.fault import Evidence, Fault
+from sunder.store.promises import Promise
+
+CLIENT_NS = table_of(((0, 200_000), (950, 600_000), (1000, 1_000_000)))
+"""How long a message between a client and a node takes, in each direction. Faults do not change this."""
+
+PROBE = Train(packets=20)
+"""The test packets with which `cluster_state` examines each link. The simulator only calculates which of them would
+arrive."""
+
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGALRM)
+"""The signals that end a run: from the user, from another program, from a closed terminal, and from a time limit."""
+
+
+@cache
+def _freeze_once() -> None:
+    gc.collect()
+    gc.freeze()
+
+
+@contextmanager
+def _no_garbage_collection() -> Generator[None]:
+    """Turns garbage collection off during a run, because its timing would depend on earlier runs.
+
+    Collects garbage before some of the runs instead. This is rarely needed, because a run leaves only a few hundred
+    objects. To make it fast, objects from before the first run are skipped (`gc.freeze`).
+    """
+    with without_gc():
+        _freeze_once()
+        if gc.get_count()[0] > 1_000:
+            gc.collect()
+        yield
+
+
+@contextmanager
+def _signals_between_events(loop: SimLoop, main: asyncio.Task[Any]) -> Generator[None]:
+    """Makes signals wait until the current event has ended, because their handlers may raise KeyboardInterrupt.
+
+    An exception in the middle of an event could interrupt asyncio while it creates a task. This task would then continue
+    after the run. If an event never ends, a second signal interrupts it.
+    """
+    waiting: dict[int, Callable[..., object]] = {}
+
+    def between_events(handler: Callable[..., object]) -> Callable[..., None]:
+        def handle(number: int, frame: FrameType | None) -> None:
+            if waiting:
+                handler(number, frame)
+            else:
+                waiting[number] = handler
+                loop.ready.appendleft((finish, (number,)))
+
+        return handle
+
+    def finish(number: int) -> None:
+        if not main.done():  # otherwise, the loop ends by itself, and its last event must not be left behind
+            waiting.pop(number)(number, None)
+
+    handlers = {number: signal.getsignal(number) for number in INTERRUPTS}
+    with handling({number: between_events(each) for number, each in handlers.items() if callable(each)}):
+        yield
+    for number, handler in waiting.items():
+        handler(number, None)
+
+
+def find_support(family: str) -> Support:
+    """Returns how the simulator injects a family of faults."""
+    if family == BY_THE_SYSTEM.family:
+        return BY_THE_SYSTEM
+    if family == "client":
+        return Support(family, "frozen and cut connections of clients")
+    if family in MECHANISMS:
+        return Support(family, MECHANISMS[family])
+    return Support(family, remedy=f"the simulator has no {family} faults: choose from {', '.join(MECHANISMS)}")
+
+
+class SimWorld:
+    """Implements sunder.harness.core.world.World. Each simulated world can run only once."""
+
+    def __init__(self, nodes: tuple[str, ...], seed: int, build: Build, *, begin: Callable[[], Awaitable[None]] | None = None, around: Callable[[], AbstractContextManager[None]] = nullcontext, clients: int = 0) -> None:
+        """`begin` is called when all nodes answer, and `around` stays open during the run. `clients` is the number of
+        workers, if faults may hit them.
+        """
+        self._begin = begin
+        self._around = around
+        self._clients = ClientFaults(self, clients) if clients else None
+        self.seed = seed
+        self.nodes = nodes
+        self.loop = SimLoop()
+        self.trace = Trace()
+        self.started_ns = 0
+        """The simulated time at which the run began."""
+        draws = Draws(seed, "world")
+        self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
+        self._network = network = Network(self.loop, nodes, draws, self.trace)
+        self._reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
+        self.promises = Promises(self.machines, self._reachability, lambda: self.loop.now_ns)
+        self.situations = Situations(self.machines, network)
+        self._processes = {
+            name: SimProcess(
+                machine,
+                self.loop,
+                network,
+                draws,
+                build,
+                partial(SimRuntime, self.loop, machine, network, seed, self.trace, self._promised),
+                partial(self.transport, name, client="probe"),
+            )
+            for name, machine in self.machines.items()
+        }
+        self._faults = FaultInjector(
+            self.machines, self._processes, self.loop, network, draws, self.trace, self.now_ns
+        )
+        self._client_latencies = {
+            n: (Latencies(seed, CLIENT_NS, "request", n), Latencies(seed, CLIENT_NS, "response", n))
+            for n in nodes
+        }
+        """The delays of requests and the delays of responses, for each node. They are the same for all clients."""
+        self.errors: list[str] = []
+        """Errors in the checks of promises."""
+        self._ran = False
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+
+    def _promised(self, name: str, promise: Promise) -> None:
+        """Checks a promise of a node. An error in the check must not affect the node."""
+        try:
+            self.situations.look(name, promise)
+            self.promises.check(name, promise)
+        except msgspec.DecodeError:
+            pass  # a record is damaged, and other checkers judge that
+        except Exception:
+            self.errors.append(traceback.format_exc())
+
+    def now_ns(self) -> int:
+        return self.loop.now_ns - self.started_ns
+
+    def sleep(self, delay_ns: int) -> Awaitable[None]:
+        return self.loop.sleep(delay_ns)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> asyncio.Task[Any]:
+        task = self.loop.create_task(coroutine, name=name)
+        self._tasks[task] = None
+        task.add_done_callback(lambda task: self._tasks.pop(task, None))
+        return task
+
+    async def start(self) -> None:
+        for process in self._processes.values():
+            await process.launch()
+        await asyncio.gather(*(process.answers() for process in self._processes.values()))
+        silent = [node for node, machine in self.machines.items() if not machine.serving]
+        if silent:
+            log = self.logs()[silent[0]][-2000:] or "(empty)"
+            raise RuntimeError(f"{', '.join(silent)} did not start; the end of its log: {log}")
+        if self._begin is not None:
+            await self._begin()
+        self.started_ns = self.loop.now_ns
+
+    async def stop(self) -> None:
+        await self.sleep(0)
+        self._stop_nodes()
+
+    def node(self, name: str) -> NodeControl:
+        raise Unsupported("simulated nodes have no processes: use real nodes")
+
+    def endpoint(self, node: str) -> tuple[str, int]:
+        return node, 0
+
+    def transport(self, node: str, *, client: str) -> Transport:
+        plain = SimTransport(self.loop, self.trace, self.machines[node], self._client_latencies[node], client)
+        return self._clients.wrap(plain, node, int(client)) if self._clients and client.isdecimal() else plain
+
+    def host(self, client: type[Client]) -> type[Client]:
+        return client
+
+    def report_to(self, recorder: Recorder) -> None:
+        self.promises.report = lambda broken: recorder.observe(
+            "promise", msgspec.to_builtins(broken), broken.key, broken.node
+        )
+
+    async def scrape(self, node: str) -> bytes | None:
+        machine = self.machines[node]
+        if machine.node is None or not machine.serving or machine.state != "running":
+            return None
+        return machine.node.exposition()
+
+    restart_ns = 0
+
+    async def absent(self) -> dict[str, str]:
+        return {}
+
+    async def cluster_state(self) -> ClusterState:
+        """Returns the current state of every node and link. This does not affect the run."""
+        processes: dict[str, Process] = {}
+        silent: list[str] = []
+        clocks: dict[str, Clock] = {}
+        for node, machine in self.machines.items():
+            state = machine.state
+            if state != "running":
+                processes[node] = state
+            elif not machine.serving:
+                silent.append(node)
+            if offset_ns := machine.deviation.at(self.loop.now_ns):
+                clocks[node] = Clock(offset_ns)
+        trains = self._network.trains(PROBE)
+        links = link_states(trains, lambda link: round(trains[link].late_ms * 1e6))
+        return ClusterState(processes=processes, silent=tuple(silent), clocks=clocks, **links)
+
+    def support(self, family: str) -> Support:
+        return find_support(family)
+
+    async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+        if isinstance(fault, ClientFault | ClientLinkFault):
+            if self._clients is None:
+                raise Unsupported("this run was not prepared for faults on clients: add `client` to its fault families")
+            return await self._clients.inject(fault)
+        evidence = await self._faults.inject(fault)
+        self._reachability.changed()
+        return evidence
+
+    def summary(self) -> Summary:
+        return Summary(trace=self.trace.hash, situations=self.situations.reached(), errors=self.errors)
+
+    def logs(self) -> dict[str, str]:
+        return {node: self._log(node) for node in self.machines}
+
+    def _log(self, node: str) -> str:
+        lines = self.machines[node].log_lines
+        return "".join(f"{(at_ns - self.started_ns) / 1e9:+.6f} {text}\n" for at_ns, text in lines)
+
+    def output(self, node: str) -> Output:
+        times: list[Written] = []
+        line = 0
+        for at_ns, text in self.machines[node].log_lines:
+            times.append(Written(line, at_ns - self.started_ns, at_ns - self.started_ns))
+            line += text.count("\n") + 1
+        return Output(self._log(node), times)
+
+    async def processes(self, *, recovered: bool) -> alarms.Processes:
+        exits = (
+            alarms.Exit(
+                node=node, how="" if cause else "it ended itself", running_ns=at_ns, at_ns=at_ns, cause=cause
+            )
+            for node, process in self._processes.items()
+            for at_ns, cause in ((at_ns - self.started_ns, cause) for at_ns, cause in process.exits)
+        )
+        down = {
+            node: EXITED if machine.state == "dead" else "it does not answer"
+            for node, machine in self.machines.items()
+            if recovered and not (machine.state == "running" and machine.serving)
+        }
+        return alarms.Processes(tuple(exits), down)
+
+    def run(self, main: Coroutine[Any, Any, Any]) -> Any:
+        """Runs `main`, seals the trace and closes the world."""
+        if self._ran:
+            main.close()
+            raise RuntimeError("a simulated world runs only once: create a new one")
+        self._ran = True
+        with self._around(), interruptible(), _no_garbage_collection():
+            try:
+                task = self.spawn(main, name="main")
+                with _signals_between_events(self.loop, task):
+                    result = self.loop.run_until_complete(task)
+            except BaseException:
+                # Do not continue, because the loop may be in an inconsistent state.
+                with contextlib.suppress(Exception):
+                    self._close()
+                raise
+            self._close()
+            return result
+
+    def _close(self) -> None:
+        self.trace.seal()
+        self._stop_nodes()
+        self.promises.close()
+        # Drop the pending callbacks of nodes, but not those of asyncio, which have None instead of arguments.
+        of_nodes = [entry for entry in self.loop.ready if entry[1] is not None]
+        for entry in of_nodes:
+            self.loop.ready.remove(entry)
+        unfinished = [*self._tasks]
+        unfinished += [task for task in asyncio.all_tasks(self.loop) if task not in self._tasks]
+        for task in unfinished:
+            # The main task is the oldest. It ends the operations of the clients, so they must not be cancelled before it.
+            task.cancel()
+            self.loop.run_until_complete(_gather([task]))
+        for machine in self.machines.values():
+            for process in machine.dead_processes:
+                process.tasks.close()
+        self.loop.close()
+
+    def _stop_nodes(self) -> None:
+        for process in self._processes.values():
+            process.close()
+
+
+async def _gather(tasks: list[asyncio.Task[Any]]) -> None:
+    await asyncio.gather(*tasks, return_exceptions=True)
