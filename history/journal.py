@@ -13,7 +13,15 @@ import msgspec
 
 from sunder.history import compiled
 from sunder.history.history import History, Malformed, matched
-from sunder.history.limits import describe_other_version, printable, regular, unreadable
+from sunder.history.limits import (
+    COMPRESSED,
+    describe_other_version,
+    printable,
+    read_limited,
+    regular,
+    unpacked,
+    unreadable,
+)
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import CHUNK_LINES, Lines, Stored, check_length, without_gc
 
@@ -112,6 +120,7 @@ def read_journal(source: str | Path | bytes, progress: Progress = lambda share: 
 def _opened(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
     """Returns the journal's header, the position after the header, and the whole journal."""
     if isinstance(source, bytes):
+        source = unpacked(source)
         first = source[: source.find(b"\n") + 1] or source
         return _header(first), len(first), source
     path = Path(source)
@@ -122,6 +131,8 @@ def _opened(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
     try:
         with regular(path) as file:
             first = file.readline(HEADER_BYTES_MAX + 1)
+            if first.startswith(COMPRESSED):
+                return _opened(read_limited(path))
             return _header(first), len(first), _mapped(file) or first + file.read()
     except (OSError, ValueError) as problem:
         raise unreadable(problem) from None

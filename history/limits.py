@@ -39,7 +39,9 @@ CHUNK_BYTES = 1 << 20
 _OPENED_BY = {b"\x1f\x8b": "gzip", b"BZh": "bz2", b"\xfd7zXZ": "lzma"}
 """Maps the first bytes of a compressed file to the module that opens it."""
 
-_COMPRESSED = tuple(_OPENED_BY)
+COMPRESSED = tuple(_OPENED_BY)
+
+COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz")
 
 
 def regular(path: Path, *, follow_links: bool = True) -> BinaryIO:
@@ -105,7 +107,7 @@ def head(path: Path, count: int) -> bytes:
     """Returns the first `count` bytes of a file, after unpacking. Raises OSError if the file cannot be read."""
     with regular(path) as file:
         begin = file.read(count)
-        if not begin.startswith(_COMPRESSED):
+        if not begin.startswith(COMPRESSED):
             return begin
         file.seek(0)
         try:
@@ -146,14 +148,14 @@ def unpacked(body: bytes, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
     """
     if body.startswith(b"\x28\xb5\x2f\xfd"):
         raise Malformed("the file is compressed with zstd; unpack it with `unzstd` first")
-    if not body.startswith(_COMPRESSED):
+    if not body.startswith(COMPRESSED):
         return body
     try:
         with _uncompressed(io.BytesIO(body), body) as file:
             inner = bounded(file, bytes_max)
     except _damaged() as problem:
         raise Malformed(f"the compressed file is damaged ({problem}); get another copy") from None
-    if inner.startswith(_COMPRESSED):
+    if inner.startswith(COMPRESSED):
         raise Malformed("the file is compressed twice; unpack it first")
     return inner
 

@@ -104,6 +104,7 @@ def check(
     isolation: str = "",
     initial: Any = ...,
     nil_reads: str = "",
+    operations: Mapping[str, str] = {},
     checkers: Sequence[str] = (),
 ) -> Result:
     """Judges a history.
@@ -114,11 +115,12 @@ def check(
     `model` is the kind of object that the clients used, such as `register` or `set`, or your own `sunder.Model`. By
     default, it is guessed from the operations. `isolation` is the isolation level that transactions must have, such as
     `snapshot-isolation`, or the consistency level of sets, counters, banks and ids, such as `linearizable`. `initial` is the
-    value that every register held before the test. By default, it is guessed. `nil_reads` says what a read of None from a
-    register means: `empty` or `failed`.
+    value that every register held before the test. By default, registers begin empty, or with what clients read first.
+    `nil_reads` says what a read of None means: `empty` or `failed`. `operations` says what the names of operations
+    mean, such as `{"read-all": "read", "init": "ignore"}`.
     `checkers` names the checkers to run instead of the default ones.
     """
-    return _result().check(history, model, isolation, initial, nil_reads, checkers)
+    return _result().check(history, model, isolation, initial, nil_reads, operations, checkers)
 
 
 def _result() -> Any:

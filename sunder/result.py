@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.obligations import Obligation
-from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.problems import PLUGGABLE, UsageError
 from sunder.harness.judging.histories import (
     check_file,
@@ -20,7 +20,7 @@ from sunder.harness.judging.histories import (
     recorded_by_sunder,
 )
 from sunder.harness.run.installed_plugins import load_plugins
-from sunder.history.formats import models as formats
+from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.history.history import History
 
 if TYPE_CHECKING:
@@ -126,30 +126,37 @@ def _of(outcome: Outcome) -> Result:
 
 
 def check(
-    history: Any, model: str | Model, isolation: str, initial: Any, nil_reads: str, checkers: Sequence[Any]
+    history: Any,
+    model: str | Model,
+    isolation: str,
+    initial: Any,
+    nil_reads: str,
+    operations: Mapping[str, str],
+    checkers: Sequence[Any],
 ) -> Result:
-    """Judges one or more histories. Returns the worst result."""
+    """Judges a history."""
     load_plugins()
     if isinstance(model, Model):
-        MODELS[OWN_MODEL], formats.MODELS[OWN_MODEL] = model, formats.users(OWN_MODEL)
+        MODELS[OWN_MODEL], DATA_TYPES[OWN_MODEL] = model, describe_users_model(OWN_MODEL)
         model = OWN_MODEL
     names = [
         each if isinstance(each, str) else _registered({"checkers": each})["checkers"] for each in checkers
     ]
-    options = parse_options(model=model or None, isolation=isolation or None, nil_reads=nil_reads or None)
+    options = parse_options(
+        model=model or None, isolation=isolation or None, nil_reads=nil_reads or None, operations=operations
+    )
     if initial is not ...:
         options = msgspec.structs.replace(options, initial=initial)
     if isinstance(history, str | Path):
         found = check_file(Path(history), names, options)
     elif isinstance(history, History):
-        found = [check_history(recorded_by_sunder(history, options), names)]
+        found = check_history(recorded_by_sunder(history, options), names)
     else:
-        found = [check_history(each, names) for each in read_operations(history, options)]
-    worst = min(found, key=lambda result: PRECEDENCE.index(result.verdict))
+        found = check_history(read_operations(history, options), names)
     return Result(
-        verdict=worst.verdict,
-        message=worst.message,
-        checks=worst.checks,
-        obligations=worst.obligations,
-        history=worst.read.history,
+        verdict=found.verdict,
+        message=found.message,
+        checks=found.checks,
+        obligations=found.obligations,
+        history=found.read.history,
     )

@@ -440,8 +440,8 @@ def _may_start(op: Operation, node: str) -> bool:
 def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | None:
     """Returns the observation from which on a sign of a fault was gone.
 
-    One observation is not enough if the next one shows the sign again, or if a node has just restarted, because sunder
-    needs a moment to inject the fault into a new process or container.
+    One observation is not enough if the next one shows the sign again, because sunder needs a moment to inject
+    the fault into a new process or container.
     """
     last = sign.end.end if sign.end else len(history)
     looks = [

@@ -91,8 +91,15 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
 
     @option("--format form", "tool that wrote the file  [default: guessed]", "NAME")
     @option("--model", "data type, such as register or set  [default: guessed]", "NAME")
-    @option("--initial", "initial value of every register, in EDN  [default: guessed]", "VALUE")
-    @option("--nil-reads", "what a read of nil from a register means: empty or failed", "MEANING")
+    @option(
+        "--initial",
+        "initial value of every register, in EDN  [default: empty, or what clients read first]",
+        "VALUE",
+    )
+    @option("--nil-reads", "what a read of nil from a register or counter means: empty or failed", "MEANING")
+    @option(
+        "--operations", "what the operations in the file mean, such as read-all=read,init=ignore", "PAIRS"
+    )
     @option(
         "--isolation",
         "level that transactions or objects must have, such as snapshot-isolation or linearizable  [default: depends on the data]",
@@ -105,11 +112,12 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
         initial: str | None,
         isolation: str | None,
         nil_reads: str | None,
+        operations: str | None,
         **rest: Any,
     ) -> int:
         from sunder.harness.judging.histories import parse_options
 
-        return command(options=parse_options(form, model, initial, isolation, nil_reads), **rest)
+        return command(options=parse_options(form, model, initial, isolation, nil_reads, operations), **rest)
 
     return collected
 

@@ -3,7 +3,7 @@
 `sunder.check` and all commands that judge saved histories use this module.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, cast
@@ -17,15 +17,16 @@ from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
-from sunder.checkers.verdict import Valid, guaranteed
+from sunder.checkers.verdict import Valid, Verdict, guaranteed
 from sunder.harness.config.problems import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import head_of, history_file
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
+from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.formats.meaning import Reading
-from sunder.history.formats.models import MODELS
+from sunder.history.formats.notations import IGNORE
 from sunder.history.history import History, Malformed
 from sunder.history.limits import printable, short
 from sunder.history.stored import Stored
@@ -45,6 +46,8 @@ class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
     initial: Any = UNSET
     nil_reads: str = ""
     """What a read of nil from a register means: a value of NIL_READS."""
+    meanings: dict[str, str] = {}
+    """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
     isolation: str = ""
     """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
     the level that the system promised. If it promised none, this is the strictest level for transactions and registers, and
@@ -60,12 +63,13 @@ def parse_options(
     initial: str | None = None,
     isolation: str | None = None,
     nil_reads: str | None = None,
+    operations: str | Mapping[str, str] | None = None,
 ) -> FormatOptions:
     """Reads the options of the command line. Raises UsageError for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
         raise unknown("format", format, formats)
-    if model is not None and model not in MODELS:
-        raise unknown("model", model, MODELS)
+    if model is not None and model not in DATA_TYPES:
+        raise unknown("model", model, DATA_TYPES)
     known = dict.fromkeys([*levels.LEVELS, *CONSISTENCY_LEVELS])
     if isolation is not None and isolation not in known:
         raise unknown("isolation level", isolation, known)
@@ -73,11 +77,30 @@ def parse_options(
         raise UsageError(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
     return FormatOptions(
         nil_reads=NIL_READS.get(nil_reads or "", ""),
+        meanings=_parse_meanings(operations or {}, model),
         isolation=isolation or "",
         format=format or "",
         model=model or "",
         initial=UNSET if initial is None else _edn_value(initial),
     )
+
+
+def _parse_meanings(operations: str | Mapping[str, str], model: str | None) -> dict[str, str]:
+    """Reads text such as `read-all=read,init=ignore`. Raises UsageError if a meaning is unknown."""
+    if isinstance(operations, str):
+        pairs = [part.rpartition("=")[::2] for part in operations.split(",")]
+    else:
+        pairs = list(operations.items())
+    meanings = {name.strip().removeprefix(":"): meaning.strip().removeprefix(":") for name, meaning in pairs}
+    if "" in (*meanings, *meanings.values()):
+        raise UsageError(f"--operations takes pairs such as read-all=read,init={IGNORE}, not {operations!r}")
+    if model and not DATA_TYPES[model].operations:
+        return meanings  # only the user's model knows its operations
+    known = dict.fromkeys([IGNORE, *(f for each in DATA_TYPES.values() for f in each.operations)])
+    for meaning in meanings.values():
+        if meaning not in known:
+            raise unknown("operation", meaning, known)
+    return meanings
 
 
 def _edn_value(text: str) -> Any:
@@ -91,14 +114,14 @@ def _edn_value(text: str) -> Any:
     return str(found[0]) if isinstance(found[0], edn.Symbol) else found[0]
 
 
-def read_histories(
+def read_history(
     file: Path,
     options: FormatOptions = GUESS,
     *,
     partial: bool = False,
     progress: Callable[[float], None] = lambda share: None,
-) -> list[Reading]:
-    """Reads all histories in a file. `progress` receives the share of the file that was read.
+) -> Reading:
+    """Reads the history in a file. `progress` receives the share of the file that was read.
 
     Raises UsageError if this fails. With `partial`, the end of the file may be missing.
     """
@@ -108,19 +131,20 @@ def read_histories(
             raise UsageError(
                 f"{file} is truncated: {history.torn}; add --partial to judge the complete lines"
             )
-        return [recorded_by_sunder(history, options)]
+        return recorded_by_sunder(history, options)
     try:
-        found = catalog.load_histories(
+        found = catalog.load_history(
             file,
             format=options.format,
             model=options.model,
             initial=options.initial,
             nil_reads=options.nil_reads,
+            meanings=options.meanings,
             partial=partial,
         )
     except Malformed as problem:
         raise UsageError(f"{file}: {problem}") from None
-    return [_at_level(each, options.isolation) for each in found]
+    return _at_level(found, options.isolation)
 
 
 def read_journal(file: Path, progress: Callable[[float], None] = lambda share: None) -> History:
@@ -160,6 +184,8 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
         )
     if options.nil_reads:
         raise UsageError("sunder wrote this history and knows which reads failed: leave out --nil-reads")
+    if options.meanings:
+        raise UsageError("sunder wrote this history and knows its operations: leave out --operations")
     names: list[str] = []
     if options.model:
         if options.model not in models.MODELS:
@@ -174,7 +200,7 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
     return _at_level(found, options.isolation)
 
 
-def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
+def read_operations(operations: Any, options: FormatOptions) -> Reading:
     """Reads a list of mappings or a data frame, with the same fields as Jepsen's events.
 
     Raises UsageError if this fails.
@@ -185,16 +211,17 @@ def read_operations(operations: Any, options: FormatOptions) -> list[Reading]:
         operations = operations.to_dict("records")  # pandas
     try:
         events = [msgspec.to_builtins(row, enc_hook=_plain) for row in cast("Iterable[Any]", operations)]
-        found = catalog.parse_histories(
+        found = catalog.parse_history(
             msgspec.json.encode(events),
             format="jepsen-json",
             model=options.model,
             initial=options.initial,
             nil_reads=options.nil_reads,
+            meanings=options.meanings,
         )
     except (Malformed, TypeError) as problem:
         raise UsageError(f"the operations cannot be judged: {problem}") from None
-    return [_at_level(each, options.isolation) for each in found]
+    return _at_level(found, options.isolation)
 
 
 def _plain(value: Any) -> Any:
@@ -246,8 +273,9 @@ def _at_consistency(found: Reading, level: str) -> Reading:
         )
     terms = {name: {**guaranteed(found.history, name), "consistency": level} for name in judged}
     history = _with_guarantees(found.history, {**guarantees, **terms})
-    other = found.other and _at_consistency(found.other, level)
-    return msgspec.structs.replace(found, history=history, other=other)
+    if ambiguity := found.ambiguity:
+        ambiguity = msgspec.structs.replace(ambiguity, other=_at_consistency(ambiguity.other, level))
+    return msgspec.structs.replace(found, history=history, ambiguity=ambiguity)
 
 
 def _with_guarantees(history: History, guarantees: dict[str, Any]) -> History:
@@ -273,8 +301,8 @@ def check_file(
     partial: bool = False,
     allowed: ResourceLimits | None = None,
     progress: Callable[[Path], AbstractContextManager[Show]] = lambda file: nullcontext(lambda text: None),
-) -> Iterator[Checked]:
-    """Reads and judges every history in a file, a folder or an archive.
+) -> Checked:
+    """Reads and judges the history in a file, a folder or an archive.
 
     Raises UsageError if there is no complete history, or if one of the checkers does not exist. Raises OverBudget or
     MemoryError if reading exceeds the limits in `allowed`.
@@ -284,24 +312,24 @@ def check_file(
     allowed = allowed or ResourceLimits()
     file = history_file(path)
     with progress(file) as show, allowed.step("read"):
-        histories = read_histories(
+        found = read_history(
             file, options, partial=partial, progress=lambda share: show(f"reading {file}: {share:.0%}")
         )
-    for each in histories:
-        for version in (each, each.other):
-            if version is not None and isinstance(version.history, Stored):
-                version.history.allowed_bytes = allowed.memory_bytes
-        with progress(file) as show:
+    reading: Reading | None = found
+    while reading is not None:
+        if isinstance(reading.history, Stored):
+            reading.history.allowed_bytes = allowed.memory_bytes
+        reading = reading.ambiguity and reading.ambiguity.other
+    with progress(file) as show:
 
-            def around(name: str, show: Show = show) -> AbstractContextManager[None]:
-                show(f"judging {file}: {name}")
-                return allowed.step(name)
+        def around(name: str) -> AbstractContextManager[None]:
+            show(f"judging {file}: {name}")
+            return allowed.step(name)
 
-            try:
-                result = check_history(each, checkers, around, waived)
-            except Malformed as problem:
-                raise UsageError(f"{file}: {problem}") from None
-        yield result
+        try:
+            return check_history(found, checkers, around, waived)
+        except Malformed as problem:
+            raise UsageError(f"{file}: {problem}") from None
 
 
 def check_history(
@@ -309,28 +337,29 @@ def check_history(
 ) -> Checked:
     """Judges a history, by default with the checkers that suit it.
 
-    If the history can be read in two ways, the verdict is invalid only if both readings are invalid. If both are, the
-    result describes the cautious reading, or else the one with fewer anomalies.
+    If two readings fit the history and only one of them is invalid, the verdict is unknown, and names the option that
+    decides.
     """
-    result = _check(found, checkers, around, waived)
-    if result.verdict is Valid.INVALID and found.other is not None:
-        other = check_history(
-            msgspec.structs.replace(found.other, dropped=found.dropped),
-            checkers,
-            around=around,
-            waived=waived,
-        )
-        if (
-            other.verdict is not Valid.INVALID
-            or other.read.cautious
-            or _anomalies(other) < _anomalies(result)
-        ):
-            return other
+    result, ambiguity = _check(found, checkers, around, waived), found.ambiguity
+    is_invalid = result.verdict is Valid.INVALID
+    if ambiguity is None or (ambiguity.is_weaker and not is_invalid):
+        return result
+    other = check_history(
+        msgspec.structs.replace(ambiguity.other, dropped=found.dropped), checkers, around, waived
+    )
+    if other.verdict is Valid.HARNESS_ERROR:
+        return other
+    if is_invalid != (other.verdict is Valid.INVALID):
+        undecided = _leave_open(result.checks, ambiguity.question)
+        return Checked(**msgspec.structs.asdict(undecided), read=found)
+    if is_invalid and ambiguity.is_weaker:  # only these anomalies hold in both readings
+        return msgspec.structs.replace(other, read=msgspec.structs.replace(other.read, message=found.message))
     return result
 
 
-def _anomalies(result: Checked) -> int:
-    return sum(len(each.anomalies) + each.more for each in result.checks)
+def _leave_open(checks: Iterable[Verdict], reason: str) -> Decision:
+    """Replaces the verdicts of these checkers with unknown."""
+    return decide((), [Verdict(checker=each.checker, valid=Valid.UNKNOWN, reason=reason) for each in checks])
 
 
 def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Checked:
@@ -346,13 +375,8 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
         decision = decide((), [])
     else:
         decision = verdicts.judge(history, checkers, waived=waived, around=around)
-    if found.doubt and (
-        decision.verdict is Valid.VALID or (decision.verdict is Valid.UNKNOWN and found.cautious)
-    ):
-        doubted = [
-            msgspec.structs.replace(v, valid=Valid.UNKNOWN, reason=found.doubt) for v in decision.checks
-        ]
-        decision = decide((), doubted)
+    if found.doubt and decision.verdict is Valid.VALID:
+        decision = _leave_open(decision.checks, found.doubt)
     if found.dropped and decision.checks:
         first, *rest = decision.checks
         said = short(printable("; ".join(filter(None, [first.not_judged, *sorted(found.dropped)]))))

@@ -34,7 +34,7 @@ def head_of(file: Path, count: int = catalog.HEAD_BYTES) -> bytes:
 
 
 def recorded(folder: Path) -> Path | None:
-    """Returns the history file in a run folder of sunder, Jepsen, Maelstrom or etcd's robustness tests.
+    """Returns the history file in a run folder of sunder, Jepsen or Maelstrom.
 
     Returns None for any other folder. The file may be a link, which `history_file` refuses.
     """
@@ -42,7 +42,7 @@ def recorded(folder: Path) -> Path | None:
         return folder / run_files.HISTORY
     # Jepsen writes the history in several formats. The first one in alphabetical order is the most detailed.
     names = sorted(format.stored for format in catalog.every_format() if format.stored)
-    files = (file for name in names for file in sorted(folder.glob(name)))
+    files = (folder / f"{name}{suffix}" for name in names for suffix in ("", *limits.COMPRESSED_SUFFIXES))
     return next((file for file in files if file.is_file() and file.stat().st_size), None)
 
 
@@ -71,6 +71,15 @@ def _without_links(file: Path, folder: Path) -> Path:
 
 RUN_MARKS = frozenset({run_files.SETTINGS, "jepsen.log", "test.jepsen"})
 """Files that a run of sunder or Jepsen has even if it ended before the first operation."""
+
+JEPSEN_RESULTS = "results.edn"
+"""The verdict of Jepsen's own checkers. It quotes operations, but is no history."""
+
+
+def _strip_suffix(name: str) -> str:
+    """Returns the name that a file had before it was compressed."""
+    stem, suffix = os.path.splitext(name)
+    return stem if suffix in limits.COMPRESSED_SUFFIXES else name
 
 
 class Contents(NamedTuple):
@@ -107,10 +116,11 @@ def histories_within(path: Path) -> Contents:
             continue
         files = [each for each in entries if not (folder / each).is_symlink()]
         links += len(entries) - len(files)
-        histories = [file for each in sorted(files) if catalog.recognised(head_of(file := folder / each))]
+        candidates = [folder / each for each in sorted(files) if _strip_suffix(each) != JEPSEN_RESULTS]
+        histories = [file for file in candidates if catalog.recognised(head_of(file))]
         found += histories
         if not histories:
-            without[folder] = set(files)
+            without[folder] = set(map(_strip_suffix, files))
         others += len(files) - len(histories)
     if not found:
         return Contents([inside], [], 0, links)

@@ -29,7 +29,7 @@ from sunder.harness.run.plans import node_names
 from sunder.harness.systems import custom, faults, modelled
 from sunder.harness.systems.driver import Client
 from sunder.harness.systems.registry import SYSTEMS
-from sunder.history.formats import models as formats
+from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.nemeses.fault import FAMILIES
 from sunder.nemeses.nemesis import NEMESES
 from sunder.workloads import WORKLOADS
@@ -120,10 +120,10 @@ def add(module: ModuleType) -> None:
 
 def add_model(name: str, model: Model, source: str) -> None:
     """Adds a user's model under this name. Raises UsageError if sunder has another model with this name."""
-    if (name in formats.MODELS or name in WORKLOADS) and name not in MODELS:
+    if (name in DATA_TYPES or name in WORKLOADS) and name not in MODELS:
         raise UsageError(f"{source}: the model {name!r} exists already: choose another name")
     MODELS[name] = model
-    formats.MODELS[name] = formats.users(name)
+    DATA_TYPES[name] = describe_users_model(name)
 
 
 def _things(module: ModuleType, kind: Kind) -> Iterable[Any]:

@@ -1,10 +1,10 @@
-"""Recognises the format of a file from another tool, and reads the histories in it."""
+"""Recognises the format of a file from another tool, and reads the history in it."""
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -19,7 +19,7 @@ from sunder.history.compiled import NoColumns
 from sunder.history.formats import tools
 from sunder.history.formats.edn import SPACE
 from sunder.history.formats.events import Format
-from sunder.history.formats.meaning import Reading, understood
+from sunder.history.formats.meaning import Reading, interpret
 from sunder.history.history import Malformed
 from sunder.history.op import BOM, FORMAT
 from sunder.history.stored import without_gc
@@ -66,24 +66,31 @@ def recognised(head: bytes) -> bool:
     return is_ours(head) or tell(head) is not None
 
 
-def load_histories(
+def load_history(
     path: Path,
     *,
     format: str = "",
     model: str = "",
     initial: Any = UNSET,
     nil_reads: str = "",
+    meanings: Mapping[str, str] = {},
     partial: bool = False,
-) -> list[Reading]:
-    """Reads the histories in a file from another tool. Raises Malformed if this fails. The message does not contain the file's name."""
+) -> Reading:
+    """Reads the history in a file from another tool. Raises Malformed if this fails. The message does not contain the file's name."""
     try:
-        body = _whole(path)
+        body = limits.read_limited(path)
     except OSError as problem:
         raise limits.unreadable(problem) from None
 
-    def read(body: bytes) -> list[Reading]:
-        return parse_histories(
-            body, format=format, model=model, initial=initial, nil_reads=nil_reads, folder=path.parent
+    def read(body: bytes) -> Reading:
+        return parse_history(
+            body,
+            format=format,
+            model=model,
+            initial=initial,
+            nil_reads=nil_reads,
+            meanings=meanings,
+            folder=path.parent,
         )
 
     try:
@@ -94,24 +101,8 @@ def load_histories(
         for rest, what in _rests(body):
             with contextlib.suppress(Malformed):
                 found = read(rest)
-                return [msgspec.structs.replace(f, message=f"{f.message}; {what}") for f in found]
+                return msgspec.structs.replace(found, message=f"{found.message}; {what}")
         raise
-
-
-def _whole(path: Path) -> bytes:
-    """Reads a file. If it contains only the operations of one client, also reads the files of all other clients."""
-    body = limits.read_limited(path)
-    known = tell(body[:HEAD_BYTES])
-    if known is None or "/" not in known.stored or not path.match(known.stored):
-        return body
-    bodies: list[bytes] = []
-    left = limits.HISTORY_BYTES_MAX
-    for each in sorted(file for file in path.parent.parent.glob(known.stored) if file.is_file()):
-        if link := limits.link_on_the_way(each, path.parent.parent):
-            raise Malformed(f"{link} is a symbolic link, but a run may contain only files; remove it")
-        bodies.append(limits.read_limited(each, left))
-        left -= len(bodies[-1])
-    return b"\n".join(bodies)
 
 
 def _rests(body: bytes) -> Iterator[tuple[bytes, str]]:
@@ -148,18 +139,20 @@ def _beside(known: Format, folder: Path) -> Format:
 
 
 @without_gc()
-def parse_histories(
+def parse_history(
     body: bytes,
     *,
     format: str = "",
     model: str = "",
     initial: Any = UNSET,
     nil_reads: str = "",
+    meanings: Mapping[str, str] = {},
     folder: Path | None = None,
-) -> list[Reading]:
-    """Reads the histories in a file. `body` is the content of the file, and `folder` is the folder that contains it.
+) -> Reading:
+    """Reads the history in a file. `body` is the content of the file, and `folder` is the folder that contains it.
 
-    `nil_reads` replaces the field of the same name in the format. Raises Malformed if the format is unknown or the content is damaged.
+    `nil_reads` replaces the field of the same name in the format. `meanings` maps names of operations in the file to
+    the names that sunder knows. Raises Malformed if the format is unknown or the content is damaged.
     """
     body = body.removeprefix(BOM)
     known = formats_by_name().get(format) if format else tell(body[:HEAD_BYTES])
@@ -171,16 +164,12 @@ def parse_histories(
         known = msgspec.structs.replace(known, nil_reads=nil_reads)
     try:
         body = known.rewritten(body)
-        if compiled.worthwhile_for(body) and compiled.available():
+        if not meanings and compiled.worthwhile_for(body) and compiled.available():
             with contextlib.suppress(NoColumns):
                 reader = import_module(f"sunder.history.formats.{known.large}")
-                return [reader.read_columns(body, known, model=model, initial=initial)]
-        read = known.read(body)
-        several = [
-            understood(events, known, model=model, initial=initial)
-            for events in (read if isinstance(read, list) else [read])
-        ]
-        return [msgspec.structs.replace(found, message=limits.printable(found.message)) for found in several]
+                return reader.read_columns(body, known, model=model, initial=initial)
+        found = interpret(known.read(body), known, model=model, initial=initial, meanings=meanings)
+        return msgspec.structs.replace(found, message=limits.printable(found.message))
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.
         raise Malformed(limits.short(limits.printable(str(problem)))) from None

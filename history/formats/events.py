@@ -27,12 +27,10 @@ def start_ns(first_ns: int) -> int:
 class Events:
     """Stores events as columns. `more` holds the rare fields of an event: such as `key`, `error` and `node`."""
 
-    __slots__ = ("dropped", "f", "line", "more", "part", "process", "time", "timed", "type", "value")
+    __slots__ = ("dropped", "f", "line", "more", "process", "time", "timed", "type", "value")
 
-    def __init__(self, line: Callable[[int], int], part: str = "") -> None:
-        """`line` converts the position of an event to its line number, which starts at 1. `part` is the name of this
-        history, if the file contains several histories."""
-        self.part = part
+    def __init__(self, line: Callable[[int], int]) -> None:
+        """`line` converts the position of an event to its line number, which starts at 1."""
         self.timed = True
         """Whether the order of the events shows which operations overlapped."""
         self.process: list[int | str] = []
@@ -96,7 +94,7 @@ def chronological(events: Events) -> Events:
         for name, client in zip(names, clients_of(names, times), strict=True)
     ]
     order = [(calls[number][over], clients[number]) for _, over, number in in_order(times)]
-    found = Events(lambda row: events.line(order[row][0]), events.part)
+    found = Events(lambda row: events.line(order[row][0]))
     for row, client in order:
         more = events.more.get(row, {})
         found.append(client, events.type[row], events.f[row], events.value[row], events.time[row], **more)
@@ -136,6 +134,12 @@ def is_pair(value: Any) -> TypeGuard[list[Any]]:
     return isinstance(value, list) and len(cast("list[Any]", value)) == 2
 
 
+def filled_fields(value: Any) -> set[Any]:
+    """Returns the fields of a map that are not nil. Other values have none."""
+    fields = cast("dict[Any, Any]", value) if isinstance(value, dict) else {}
+    return {name for name, each in fields.items() if each is not None}
+
+
 class Format(msgspec.Struct, frozen=True):
     """A file format, and how to interpret its content."""
 
@@ -144,8 +148,8 @@ class Format(msgspec.Struct, frozen=True):
     """How messages describe a file of this format, for example `a Jepsen history in EDN`."""
     matches: Callable[[str], bool]
     """Recognises the format from the start of a file."""
-    read: Callable[[bytes], Events | list[Events]]
-    """Reads the events in a file. Returns a list if the file may contain several histories."""
+    read: Callable[[bytes], Events]
+    """Reads the events in a file."""
     syntax: int | None = None
     """The notation of the events: EDN, LINES or ARRAY (`history.stored`). None if the file does not store each event as a
     map."""
@@ -154,8 +158,7 @@ class Format(msgspec.Struct, frozen=True):
     large: str = "large"
     """The module that reads large files of this format with compiled kernels."""
     stored: str = ""
-    """Where this tool stores the history in the folder of a run, as a pattern. If files in several folders match,
-    together they contain one history."""
+    """The name of the history in the folder of a run. The file may also be compressed, with a suffix such as `.gz`."""
     nil_reads: str = "unclear"
     """What a read of nil means. `anything`: the register may have had any value, as in Knossos. `nothing`: the
     register was empty, as in Porcupine's logs. `unclear`: clients of this tool use nil in both ways."""
@@ -178,7 +181,7 @@ class Format(msgspec.Struct, frozen=True):
 
 
 JSON = re.compile(r'\s*+(?:\[\s*+){0,2}\{\s*+"|\s*+\[\s*+\]\s*+$')
-EDN = re.compile(rf"(?!{JSON.pattern}){SPACE.pattern}[\[({{#]")
+EDN = re.compile(rf"(?!{JSON.pattern}){SPACE.pattern}(?:[\[({{]|#[^\s#])")
 """Match the start of files in JSON and in EDN."""
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, cast
 
+from sunder.history.formats.data_types import DATA_TYPES, DataType
 from sunder.history.formats.edn import Set
-from sunder.history.formats.events import Events, is_pair, scalar
-from sunder.history.formats.models import MODELS, Model
-from sunder.history.formats.notations import is_number, token
+from sunder.history.formats.events import Events, filled_fields, is_pair, scalar
+from sunder.history.formats.notations import IGNORE, is_number, token
 
 _FIRST = ("txn", "bank", "queue", "unique-ids", "log")
 """Models with operations that no other model has, so the operations alone identify them."""
@@ -19,13 +19,13 @@ _READS = frozenset({"read", "r", "get"})
 _LOOKS = _READS | {"dequeue", "drain", "acquire", "release"}
 """Operations whose invocations need no value, except perhaps a key."""
 
-_CAS = MODELS["cas-register"].operations.keys() - MODELS["register"].operations.keys()
-_ADDS = (MODELS["set"].operations.keys() | MODELS["counter"].operations.keys()) - _READS
+_CAS = DATA_TYPES["cas-register"].operations.keys() - DATA_TYPES["register"].operations.keys()
+_ADDS = (DATA_TYPES["set"].operations.keys() | DATA_TYPES["counter"].operations.keys()) - _READS
 _KEYED = (
     _LOOKS
     | _CAS
     | {"transfer", "append"}
-    | (MODELS["counter"].operations.keys() - MODELS["set"].operations.keys())
+    | (DATA_TYPES["counter"].operations.keys() - DATA_TYPES["set"].operations.keys())
 )
 """If all values of these operations are pairs, the first item of each pair is a key. In contrast, an element of a set
 may itself be a pair."""
@@ -38,7 +38,7 @@ def guess(events: Events) -> str:
     asked = {events.f[row] for row in events.clients()}
     if not asked:
         return ""
-    if asked <= MODELS["lock"].operations.keys():
+    if asked <= DATA_TYPES["lock"].operations.keys():
         # Fencing tokens suggest that the locks are leases, which can expire while a client holds them.
         acquired = (
             events.value[row]
@@ -48,8 +48,8 @@ def guess(events: Events) -> str:
         fenced = any(token(value[1] if is_pair(value) else value) is not None for value in acquired)
         return "lease" if fenced else "lock"
     for name in _FIRST:
-        if asked <= MODELS[name].operations.keys() and asked != {"read"}:
-            return misfit(events, MODELS[name]) or name
+        if asked <= DATA_TYPES[name].operations.keys() and asked != {"read"}:
+            return misfit(events, DATA_TYPES[name]) or name
     of_keys = pairs_everywhere(events)
     shown = [value[1] if of_keys and is_pair(value) else value for _, value in _read(events)]
     if asked == {"read"} and (_has(shown, dict) or _balances(shown)):
@@ -58,21 +58,28 @@ def guess(events: Events) -> str:
         return "write-skew"
     if asked <= _READS | _ADDS and asked & _ADDS:
         name = _set_or_counter(events, asked, shown)
-        if name not in MODELS or asked <= MODELS[name].operations.keys():
-            return (name in MODELS and misfit(events, MODELS[name])) or name
+        if name not in DATA_TYPES or asked <= DATA_TYPES[name].operations.keys():
+            return (name in DATA_TYPES and misfit(events, DATA_TYPES[name])) or name
     if asked <= _READS and _has(shown, list):
         return "set-full"
     for name in ("register", "cas-register", "kv"):
-        if asked <= MODELS[name].operations.keys():
-            unlike = misfit(events, MODELS[name])
-            is_set = asked <= MODELS["set-full"].operations.keys() and _shows_rows(
+        if asked <= DATA_TYPES[name].operations.keys():
+            unlike = misfit(events, DATA_TYPES[name])
+            is_set = asked <= DATA_TYPES["set-full"].operations.keys() and _shows_rows(
                 events, shown, keyed=of_keys
             )
             return "set-full" if unlike and is_set else unlike or name
     known = next((what for f, what in _UNJUDGED.items() if f in asked), "")
-    return (
-        known or f"operations that sunder cannot judge ({', '.join(sorted(f':{f[:40]}' for f in asked)[:6])})"
-    )
+    listed = ", ".join(sorted(f":{f[:40]}" for f in asked)[:6])
+    return known or f"operations that sunder cannot judge ({listed}); {ask_for_meanings(asked)}"
+
+
+def ask_for_meanings(asked: set[str], data_type: DataType | None = None) -> str:
+    """Names the option that says what the unknown ones among these operations mean."""
+    nearest = data_type or max(DATA_TYPES.values(), key=lambda each: len(asked & each.operations.keys()))
+    unknown = sorted(asked - nearest.operations.keys())[:6]
+    option = ",".join(f"{f[:40]}=NAME" for f in unknown)
+    return f"say what they mean with `--operations {option}`, where NAME is an operation such as read, or {IGNORE}"
 
 
 def _shows_rows(events: Events, shown: list[Any], *, keyed: bool) -> bool:
@@ -99,7 +106,7 @@ def _read(events: Events) -> Iterator[tuple[int, Any]]:
             yield row, events.value[row]
 
 
-def misfit(events: Events, model: Model) -> str:
+def misfit(events: Events, model: DataType) -> str:
     """Describes the problem if clients wrote only single values to a register, queue or set, but read lists or maps.
 
     Returns "" if there is no problem.
@@ -108,6 +115,8 @@ def misfit(events: Events, model: Model) -> str:
         return _only_maps(events)
     if model.checker != "linearizability" or not model.operations:
         return ""
+    if _reads_by_field(events):
+        return "maps with a key but no clear value, which sunder cannot judge"
     of_keys = keyed(events, model)
     written: set[type[Any]] = set()
     shown: set[type[Any]] = set()
@@ -128,6 +137,19 @@ def misfit(events: Events, model: Model) -> str:
         if shown - written
         else ""
     )
+
+
+def _reads_by_field(events: Events) -> bool:
+    """Whether reads send only some fields of the maps that they return. Then the maps do not belong to one register."""
+    asked: dict[int | str, set[Any]] = {}
+    for row in events.clients():
+        if events.f[row] in _READS:
+            process, fields = events.process[row], filled_fields(events.value[row])
+            if events.type[row] == "invoke":
+                asked[process] = fields
+            elif events.type[row] == "ok" and asked.get(process) and asked[process] != fields:
+                return True
+    return False
 
 
 def _only_maps(events: Events) -> str:
@@ -162,10 +184,10 @@ def _set_or_counter(events: Events, asked: set[str], shown: list[Any]) -> str:
     read = next((value for value in shown if value is not None), None)
     if read is None:
         equal_numbers = len({*map(repr, amounts)}) < len(amounts) and all(type(n) is int for n in amounts)
-        return counter if equal_numbers or not asked <= MODELS["set"].operations.keys() else "set"
+        return counter if equal_numbers or not asked <= DATA_TYPES["set"].operations.keys() else "set"
     if isinstance(read, int | float) or is_number(read):
         return counter
-    if not asked <= MODELS["set"].operations.keys():
+    if not asked <= DATA_TYPES["set"].operations.keys():
         return "a counter whose reads do not return a number, which sunder cannot judge"
     # In the model `set`, all reads come after the last add.
     first_read = next((row for row in invoked if events.f[row] in _READS), -1)
@@ -217,7 +239,7 @@ def pairs_everywhere(events: Events) -> bool:
     return paired(rows) and any(events.f[row] in _KEYED for row in rows)
 
 
-def keyed(events: Events, model: Model) -> bool:
+def keyed(events: Events, model: DataType) -> bool:
     """Whether the key of each operation is part of its value."""
     if any("key" in more for more in events.more.values()):
         return False  # the file has a separate field for keys

@@ -1,69 +1,147 @@
-"""Guesses from the reads what registers, counters, lists and queues held before the test."""
+"""Finds what registers, counters, lists and queues held before the test, if the user does not say it with `--initial`.
+
+Registers and queues begin empty, and counters with 0. Another value counts only if a client has read it before any
+client could have produced it. A value that would merely explain later reads never counts: the verdict is then unknown.
+"""
 
 import re
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
+
+from msgspec import UNSET
 
 from sunder.history.formats.events import Scalar, scalar_text
 from sunder.history.history import NEVER, matched
 from sunder.history.op import Op
 
+ASK = "use --initial to say what was there before the test"
+
 _MISSING = re.compile(r"key.*not.(exist|found)|^[^a-z]*not.found", re.IGNORECASE)
 """Matches the error of an operation that found no key, such as `[:key-does-not-exist "k"]` or `:not-found`."""
 
 
-def registers(ops: list[Op]) -> tuple[Counter[tuple[Scalar, Scalar]], str] | None:
-    """Returns the values that registers may have held before the test, and a reason to doubt these values, or "".
+class Initial(NamedTuple):
+    """What a history shows about the initial values. Values have the form of the option `--initial`."""
 
-    The values are a Counter of (key, value). It counts how often clients found the value before any client had written
-    it to the key. The result is None if a register was empty or missing, because this shows that all registers began
-    empty.
+    shown: Any = UNSET
+    """The values that clients have read. UNSET if the usual initial value holds."""
+    doubt: str = ""
+    """Why these reads may also be wrong answers."""
+    possible: Any = UNSET
+    """Other initial values that no read proves, but that may explain the history."""
+    question: str = ""
+    """The message for the case that the verdict depends on `possible`."""
+
+
+def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
+    """Finds the initial values of registers. `empty` is the usual initial value.
+
+    If one register was empty or missing, all registers began empty.
     """
     if any(op.f == "append" or (op.type == "fail" and _MISSING.search(op.error or "")) for op in ops):
-        return None
+        return Initial()
     refused = {asked.index for op, asked in matched(ops) if op.type == "fail" and op.f == "cas" and asked}
     found = Counter[tuple[Scalar, Scalar]]()
+    """How often clients found each value in a register before any client had begun to write it there."""
     written = set[tuple[Scalar, Scalar]]()
+    changed: dict[Scalar, int] = {}
+    """For each register, the event at which its first successful write ended."""
     anywhere, original = set[Scalar](), set[Scalar]()
-    """The values that clients wrote to any register, and the values that they found before any client had written
-    them."""
+    """The values that clients wrote to any register, and those that they found before any client had written them."""
+    may_be_zero = False
     for op, asked in matched(ops):
         if op.type == "invoke" and op.f in ("put", "cas", "delete") and op.index not in refused:
             value = op.value[1] if op.f == "cas" else op.value
             written.add((op.key, value))
             anywhere.add(value)
-        elif op.type == "ok" and op.f in ("get", "cas") and asked is not None:
+        if op.type != "ok" or asked is None:
+            continue
+        if op.f in ("get", "cas"):
             value = next(iter((asked.value if op.f == "cas" else op.value) or ()), None)
-            if (op.key, value) not in written:
+            is_written, is_early = (op.key, value) in written, asked.index < changed.get(op.key, NEVER)
+            if value is None and not is_written:
+                return Initial()
+            if is_early and not is_written:
                 found[op.key, value] += 1
                 original |= {value} - anywhere
-    if any(value is None for _, value in found):
-        return None
+            may_be_zero |= is_early and value == 0
+        if op.f in ("put", "cas", "delete"):
+            changed.setdefault(op.key, op.index)
+    if {value for _, value in found} <= {empty}:
+        # Many tests begin with 0. If a client was already writing 0, a read of 0 does not show this.
+        question = (
+            f"the history is possible if registers began with 0, but not with {scalar_text(empty)}; {ASK}"
+        )
+        return Initial(possible=0, question=question) if may_be_zero else Initial()
     doubt = unusual(found, lists=False)
     elsewhere = next((value for _, value in found if value in anywhere - original), None)
-    if elsewhere is not None and not doubt:
-        doubt = (
-            f"a register showed {scalar_text(elsewhere)}, which clients had written only to other registers; "
-            "use --initial to say what was there before the test"
-        )
-    return found, doubt
+    if elsewhere not in (None, 0) and not doubt:
+        doubt = f"a register showed {scalar_text(elsewhere)}, which clients had written only to other registers; {ASK}"
+    # If a register shows several initial values, the history is invalid whichever of them counts.
+    ranked = sorted(found, key=lambda pair: (found[pair] > 1, str(pair)))
+    return Initial(_as_option(dict(ranked)), doubt)
 
 
-def counters(ops: list[Op]) -> tuple[Counter[tuple[Scalar, Scalar]], str] | None:
-    """Returns the keys and values that counters may have held before the test, and the number of reads of each counter. Also
-    returns a reason to doubt these values, or "". The result is None if a counter was missing.
+def _as_option(values: Mapping[Scalar, Scalar]) -> Any:
+    """Returns the value that all keys share, or else the value of each key."""
+    distinct = set(values.values())
+    return distinct.pop() if len(distinct) == 1 else {str(key): value for key, value in values.items()}
 
-    A read returns the initial value plus all adds that ended before the read began, and perhaps plus some adds that
-    were still running. So each read limits the possible initial values.
+
+class _CounterRead(NamedTuple):
+    least: int
+    most: int
+    """The read is right if the counter began with a value from `least` to `most`."""
+    adds_max: int
+    """The highest possible sum of the adds when the read ended."""
+    is_early: bool
+    """Whether the read ended before the first add began."""
+
+    def fits(self, initial: int) -> bool:
+        return self.least <= initial <= self.most
+
+
+def find_in_counters(ops: list[Op], *, final: bool) -> Initial:
+    """Finds the initial values of counters. With `final`, only the final reads must be up to date."""
+    counters = _read_counters(ops, final=final)
+    shown: dict[Scalar, int] = {}
+    for key, reads in counters.items():
+        value = reads[0].least
+        # If a later read fits 0 but not the first read, the first read is the wrong one.
+        if reads[0].is_early and not any(read.fits(0) and not read.fits(value) for read in reads):
+            shown[key] = value
+    is_filled = any(shown.values())
+    possible: dict[Scalar, int] = {}
+    for key, reads in counters.items():
+        least, most = max(read.least for read in reads), min(read.most for read in reads)
+        # Repeated adds also make all reads too high, but not by more than the sum of the adds.
+        is_far_off = least > reads[0].adds_max and len(reads) > 1
+        if not reads[0].is_early and 0 < least <= most and (is_filled or is_far_off):
+            possible[key] = least
+    found = Initial()
+    if is_filled:
+        times = {(key, value): len(counters[key]) for key, value in shown.items()}
+        found = Initial(_as_option(dict.fromkeys(counters, 0) | shown), unusual({**times}, lists=False))
+    if not possible:
+        return found
+    question = f"all reads of a counter are too high, but no client read it before the first add; {ASK}"
+    return found._replace(
+        possible=_as_option(dict.fromkeys(counters, 0) | shown | possible), question=question
+    )
+
+
+def _read_counters(ops: list[Op], *, final: bool) -> dict[Scalar, list[_CounterRead]]:
+    """Returns the reads of each counter that say something about its initial value, in the order in which they ended.
+
+    A read returns the initial value, plus all adds that ended before it began, plus perhaps some that were running.
     """
     low, high = Counter[Scalar](), Counter[Scalar]()
     """The lowest and the highest possible sum of the adds to each counter so far."""
-    before: dict[int, int] = {}
-    """For each read, the lowest possible sum of the adds when the read began."""
-    added: dict[Scalar, int] = {}
-    """For each counter, the highest possible sum of the adds when its first read ended."""
-    least, most, reads = dict[Scalar, int](), dict[Scalar, int](), Counter[Scalar]()
+    began: dict[int, tuple[int, int]] = {}
+    """For each read, the lowest and the highest possible sum when it began."""
+    moved = Counter[Scalar]()
+    found: dict[Scalar, list[_CounterRead]] = {}
     for op, asked in matched(ops):
         key = op.key
         if op.f == "add" and (asked or op.type == "invoke"):
@@ -71,30 +149,16 @@ def counters(ops: list[Op]) -> tuple[Counter[tuple[Scalar, Scalar]], str] | None
             perhaps, surely = (high, low) if value > 0 else (low, high)
             perhaps[key] += {"invoke": value, "fail": -value}.get(op.type, 0)
             surely[key] += value if op.type == "ok" else 0
+            moved[key] += {"invoke": 1, "fail": -1}.get(op.type, 0)
         elif op.f == "read" and op.type == "invoke":
-            before[op.index] = low[key]
+            began[op.index] = low[key], high[key]
         elif op.f == "read" and op.type == "ok" and asked:
-            if op.value is None:
-                return None
-            floor, ceiling = op.value - high[key], op.value - before[asked.index]
-            least[key] = max(floor, least.get(key, floor))
-            most[key] = min(ceiling, most.get(key, ceiling))
-            added.setdefault(key, high[key])
-            reads[key] += 1
-    first = {key: least[key] if least[key] > 0 else min(most[key], 0) for key in reads}
-    early = {key for key in reads if not added[key]}
-    if any(first[key] for key in early):
-        known = [key for key in reads if key in early or first[key] >= 0]
-    else:
-        # No read before the first add shows an initial value. Unexpected values in later reads may also mean that an
-        # add was repeated or lost. So accept an initial value only if it is greater than the sum of the adds, and if
-        # the counter was read several times.
-        known = [key for key in reads if first[key] > added[key] and reads[key] > 1]
-    found = Counter[tuple[Scalar, Scalar]]({(key, first[key]): reads[key] for key in known})
-    late = (
-        "no client read a counter before the first add; use --initial to say what was there before the test"
-    )
-    return found, unusual(found, lists=False) if early.intersection(known) else late
+            lowest, highest = began[asked.index]
+            lowest, highest = min(lowest, low[key]), max(highest, high[key])
+            if not (final and moved[key]) or asked.meta.get("final"):
+                read = _CounterRead(op.value - highest, op.value - lowest, highest, not moved[key])
+                found.setdefault(key, []).append(read)
+    return found
 
 
 def old_messages(ops: list[Op]) -> list[Scalar]:
@@ -155,7 +219,4 @@ def unusual(unwritten: Mapping[tuple[Scalar, Scalar], int], *, lists: bool) -> s
 
 def doubtful_value(value: Scalar, where: str = "read or cas") -> str:
     """Explains why `value` may not be an initial value: only one read, cas or key shows it."""
-    return (
-        f"only one {where} shows {scalar_text(value)}, which no client had written before; "
-        "use --initial to say what was there before the test"
-    )
+    return f"only one {where} shows {scalar_text(value)}, which no client had written before; {ASK}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -35,10 +35,10 @@ from sunder.history.columns import (
 )
 from sunder.history.compiled import NoColumns
 from sunder.history.formats import edn
-from sunder.history.formats.events import SHUFFLED, Events, Format, start_ns
+from sunder.history.formats.data_types import DATA_TYPES, DataType, key_of
+from sunder.history.formats.events import SHUFFLED, Format, start_ns
 from sunder.history.formats.initial_values import unusual
-from sunder.history.formats.meaning import Reading, translated, understood, with_terms
-from sunder.history.formats.models import MODELS, Model, key_of
+from sunder.history.formats.meaning import Reading, add_guarantee, interpret, translate
 from sunder.history.formats.notations import repeat_writes
 from sunder.history.history import Malformed
 from sunder.history.maps import NEMESIS, Values
@@ -126,21 +126,20 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
         edn.decoded(body)
     clients = events.table.process != NEMESIS
     asked = {events.fs[int(f)] for f in np.unique(events.table.f[clients])}
-    fitting = (m for m in ("txn", "register", "cas-register") if asked <= MODELS[m].operations.keys())
-    chosen = MODELS.get(next((m for m in fitting if asked and model in ("", m)), ""))
+    fitting = (m for m in ("txn", "register", "cas-register") if asked <= DATA_TYPES[m].operations.keys())
+    chosen = DATA_TYPES.get(next((m for m in fitting if asked and model in ("", m)), ""))
     if chosen is None:
         raise NoColumns("the compiled kernels do not support this model")
-    read_part = cast("Callable[[bytes], Events]", format.read)
     dropped = _dropped(events, format, chosen)
     columns, keyed = columns_of(events, chosen)
-    lines = ForeignLines(events, lambda part: translated(read_part(part), chosen, keyed=keyed))
+    lines = ForeignLines(events, lambda part: translate(format.read(part), chosen, keyed=keyed))
     harness = tuple(lines.some(np.flatnonzero(~clients).tolist()))
 
     def history(header: Header) -> Stored:
         return Stored(header, lines, columns, harness)
 
     ops = [] if chosen.name == "txn" else lines.some(_telling(columns))
-    foreign = with_terms(chosen, format, ops, len(columns.keys), history, initial=initial)
+    foreign = add_guarantee(chosen, format, ops, len(columns.keys), history, initial=initial)
     if chosen.name == "txn":
         table = foreign.history.once(read_transactions)
         steps, reads = table.steps, table.steps.kind == READ
@@ -163,14 +162,14 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     return msgspec.structs.replace(foreign, dropped=dropped)
 
 
-def _dropped(events: Scanned, format: Format, model: Model) -> frozenset[str]:
+def _dropped(events: Scanned, format: Format, model: DataType) -> frozenset[str]:
     """Returns what the first answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
-    read = cast("Callable[[bytes], Events]", format.read)
+    read = format.read
     first = ForeignLines(events, lambda part: []).maps(range(min(SAMPLE_EVENTS, len(events.table.start))))
     if model.name == "txn" and repeat_writes(read(first), set()):
         raise NoColumns("the answers do not repeat the writes")
     try:
-        sample = understood(read(first), format, model=model.name)
+        sample = interpret(read(first), format, model=model.name)
     except Malformed:
         raise NoColumns("the first events have an unusual form") from None
     if model.name != "txn" and "versions" in sample.history.header.guarantees[model.checker]:
@@ -219,7 +218,7 @@ def _scanned(body: bytes, syntax: int) -> Scanned:
     return Scanned(body, syntax, table, np.append(table.start, at), fs, partner, processes, start)
 
 
-def columns_of(events: Scanned, model: Model) -> tuple[Columns, bool]:
+def columns_of(events: Scanned, model: DataType) -> tuple[Columns, bool]:
     """Returns the columns, and whether the values have the form `[key value]`."""
     table = events.table
     invoked = np.flatnonzero((table.kind == INVOKE) & (table.process != NEMESIS))
@@ -288,7 +287,7 @@ def _registers(events: Scanned, invoked: Int64, kind: Any, f: Any) -> Registers:
     found.expected = np.where(cas, asked.first, NOTHING)
     found.found = np.full(len(invoked), NOTHING)
     found.found[answered] = answers.first
-    found.keys = (MODELS["register"].key,)
+    found.keys = (DATA_TYPES["register"].key,)
     if found.keyed:
         found.keys = tuple(key_of(edn.read_edn(token.decode(), 0)[0]) for token in tokens_of(keys))
     return found
@@ -308,7 +307,7 @@ def _values(events: Scanned, chosen: Int64, keyed: bool, keys: Names) -> tuple[V
 
 
 def _telling(columns: Columns) -> list[int]:
-    """Returns the events that help to guess the initial values of registers.
+    """Returns the events that show the initial values of registers.
 
     A read is early if no client had written its value to the same register before. The events belong to the following
     operations:
@@ -316,6 +315,8 @@ def _telling(columns: Columns) -> list[int]:
     - a read of nil
     - the first two early reads of each value from each register
     - the first write of each of these values to any register
+    - the first operation that found 0 in each register
+    - the first successful write to each register that has one of these reads
     - some failures, which may say that a key was missing
 
     If one of these operations read a value, the first invocation that wrote it to the same register is included too.
@@ -339,7 +340,15 @@ def _telling(columns: Columns) -> list[int]:
     first = np.unique(value, return_index=True)[1]
     first = first[np.isin(value[first], found[reads])]
     failed = np.flatnonzero(columns.kind == FAIL)[:FAILURES_MAX]
-    rows = np.concatenate([empty[:1], reads, first, failed])
+    zeros = np.flatnonzero(found == 0)
+    zeros = zeros[np.unique(key[zeros], return_index=True)[1]]
+    changes = np.flatnonzero(
+        (columns.f != GET) & (columns.kind == OK) & np.isin(key, key[np.append(reads, zeros)])
+    )
+    changes = changes[np.argsort(columns.completed[changes])]
+    changes = changes[np.unique(key[changes], return_index=True)[1]]
+    # A read of nil shows that all registers began empty.
+    rows = np.concatenate([empty[:1], failed] if len(empty) else [reads, first, failed, zeros, changes])
     writer = writer[rows]
     events = np.concatenate(
         [columns.invoked[rows], columns.completed[rows], columns.invoked[writer[writer >= 0]]]

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, cast
 
 import msgspec
 from msgspec import UNSET
 
 from sunder.history.formats import initial_values
+from sunder.history.formats.data_types import DATA_TYPES, DataType, Operation, data, key_of, plain
 from sunder.history.formats.edn import text_of
 from sunder.history.formats.events import (
     INT64_MAX,
@@ -21,15 +23,15 @@ from sunder.history.formats.events import (
     scalar_text,
     start_ns,
 )
-from sunder.history.formats.guessing import guess, keyed, misfit
-from sunder.history.formats.models import MODELS, Model, Operation, data, key_of, plain
-from sunder.history.formats.notations import as_numbers, field, returns_text, usual
+from sunder.history.formats.guessing import ask_for_meanings, guess, keyed, misfit
+from sunder.history.formats.keyed_maps import unwrap_keyed_maps
+from sunder.history.formats.notations import as_numbers, field, rename_operations, returns_text, usual
 from sunder.history.formats.several_keys import as_transactions
 from sunder.history.history import History, Malformed
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 from sunder.history.stored import LINES
 
-UNJUDGED = Model("", "", "", {}, key="register")
+UNJUDGED = DataType("", "", "", {}, key="register")
 """The model of a file whose operations no checker supports."""
 
 REFUSABLE = frozenset({"put", "cas", "enqueue", "acquire", "release", "transfer", "insert", "txn"})
@@ -44,42 +46,66 @@ NIL_UNCLEAR = (
 )
 
 
+COUNTER_UNCLEAR = (
+    "some reads of the counter are wrong, but Maelstrom's counters promise only their final reads; add `--model counter` "
+    "if every read must be right, or `--model pn-counter` if only the final reads must"
+)
+
+MAPS_UNCLEAR = (
+    "the verdict depends on what the maps mean; add `--model register` if a map is the value of one register, or "
+    "`--model txn` if each of its keys is a register"
+)
+
+
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
     """A history from another tool, and how it was interpreted."""
 
     history: History
     format: str
     model: str
-    """The name of the model in MODELS, or "" if no checker supports the operations."""
+    """The name of the data type in DATA_TYPES, or "" if no checker supports the operations."""
     judged_by: tuple[str, ...]
     message: str
     """Tells the user how the file was interpreted, or why no checker can judge it."""
-    part: str = ""
-    """The name of this history, if the file contains several."""
-    other: Reading | None = None
-    """Another plausible interpretation. It is tried if checkers find anomalies with the first one."""
+    ambiguity: Ambiguity | None = None
     doubt: str = ""
     """The reason why this interpretation may be wrong, or "". With a reason, a valid verdict becomes unknown."""
-    cautious: bool = False
-    """Whether this interpretation assumes less than the first one, so that its anomalies hold in both."""
     dropped: frozenset[str] = frozenset()
     """Describes each part of the file's answers that no checker sees."""
 
-    def or_else(self, last: Reading) -> Reading:
-        """Returns a copy that tries `last` after all its other interpretations."""
-        return msgspec.structs.replace(self, other=self.other.or_else(last) if self.other else last)
+    def with_ambiguity(self, ambiguity: Ambiguity) -> Reading:
+        """Returns a copy with another ambiguity. The ambiguities that it already has are examined first."""
+        if known := self.ambiguity:
+            ambiguity = msgspec.structs.replace(known, other=known.other.with_ambiguity(ambiguity))
+        return msgspec.structs.replace(self, ambiguity=ambiguity)
 
 
-def understood(events: Events, format: Format, *, model: str = "", initial: Any = UNSET) -> Reading:
+class Ambiguity(msgspec.Struct, frozen=True):
+    """A second reading that fits a file. sunder never chooses: if only one of the two is invalid, the verdict is unknown."""
+
+    other: Reading
+    question: str
+    """The message for this case. It names the option that decides."""
+    is_weaker: bool = True
+    """Whether `other` allows everything that the first reading allows. Its anomalies then hold in both readings."""
+
+
+def interpret(
+    events: Events, format: Format, *, model: str = "", initial: Any = UNSET, meanings: Mapping[str, str] = {}
+) -> Reading:
     """Translates the events of a file.
 
-    `model` and `initial` are guessed unless they are given. Raises Malformed if an event is invalid or an option does
-    not fit.
+    `model` and `initial` are taken from the events unless they are given. `meanings` renames operations. Raises
+    Malformed if an event is invalid or an option does not fit.
     """
     dropped = events.dropped
     if format.syntax is not None:
         events = chronological(events)
-    part, events = events.part, _in_range(usual(events, dropped))
+    if meanings:
+        events = rename_operations(events, meanings, dropped)
+    if model != "txn" and (not model or DATA_TYPES[model].operations):
+        unwrap_keyed_maps(events, dropped)
+    events = _in_range(usual(events, dropped))
     if not events.timed:
         format = msgspec.structs.replace(format, timed=False)
     several, certain = as_transactions(events) if model in ("", "txn") else (None, False)
@@ -88,51 +114,57 @@ def understood(events: Events, format: Format, *, model: str = "", initial: Any 
     name = model or guess(events)
     if name == "counter" and format.final_reads and not model:
         name = "g-counter"
-    if name not in MODELS:
-        history = History(_header(format, UNJUDGED, {}), translated(events, UNJUDGED, keyed=False))
+    if name not in DATA_TYPES:
+        history = History(_header(format, UNJUDGED, {}), translate(events, UNJUDGED, keyed=False))
         what = f"read as {format.called} " + (
             f"of {name}" if name else "without successful client operations"
         )
-        return Reading(history=history, format=format.name, model="", judged_by=(), message=what, part=part)
-    chosen = MODELS[name]
-    for row in events.clients():
-        if chosen.operations and events.f[row] not in chosen.operations:
-            known = ", ".join(chosen.operations)
-            raise Malformed(
-                f"line {events.line(row)}: {chosen.called} has no operation :{events.f[row]}, only {known}; choose another model"
-            )
-    if model and (what := misfit(events, chosen)):
-        raise Malformed(
-            f"{chosen.called} returns what clients sent, but this history has {what}; choose another model"
-        )
+        return Reading(history=history, format=format.name, model="", judged_by=(), message=what)
+    chosen = DATA_TYPES[name]
+    _require_fit(events, chosen, is_named=bool(model))
     if model in ("", "bank-overdraft"):
         chosen = _guessed(chosen, events)
     chosen = _with_versions(chosen, events, dropped)
-    answers = Answers()
-    ops = translated(events, chosen, keyed=keyed(events, chosen), answers=answers)
+    answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
+    ops = translate(events, chosen, keyed=keyed(events, chosen), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
     keys = len({op.key for op in ops if op.key is not None})
 
-    def judged_as(model: Model) -> Reading:
-        reading = with_terms(
-            model, format, ops, keys, lambda header: History(header, ops), initial=initial, part=part
-        )
+    def read_as(data_type: DataType) -> Reading:
+        reading = add_guarantee(data_type, format, ops, keys, partial(History, events=ops), initial=initial)
         return msgspec.structs.replace(
             reading, doubt=reading.doubt or strange, dropped=frozenset(dropped | answers.dropped)
         )
 
-    found = judged_as(chosen)
+    found = read_as(chosen)
     if name == "pn-counter" and not model and not any("final" in op.meta for op in ops):
         # In Maelstrom's counters, only the final reads must be right. In all other counters, every read must be right.
         # Maelstrom writes no JSON, so judge every read in a JSON file.
-        every = judged_as(MODELS["counter"])
-        return every if format.syntax == LINES else msgspec.structs.replace(every, other=found)
+        every = read_as(DATA_TYPES["counter"])
+        return every if format.syntax == LINES else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "register" and several:
-        return found.or_else(understood(several, format, model="txn", initial=initial))
+        other = interpret(several, format, model="txn", initial=initial)
+        return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
     return found
 
 
-def _with_versions(chosen: Model, events: Events, dropped: set[str]) -> Model:
+def _require_fit(events: Events, chosen: DataType, *, is_named: bool) -> None:
+    """Raises Malformed if the events have operations that the data type lacks, or values that a named one cannot have."""
+    for row in events.clients() if chosen.operations else ():
+        if events.f[row] not in chosen.operations:
+            known = ", ".join(chosen.operations)
+            remedy = ask_for_meanings({events.f[row] for row in events.clients()}, chosen)
+            raise Malformed(
+                f"line {events.line(row)}: {chosen.called} has no operation :{events.f[row]}, only {known}; "
+                f"choose another model for these operations, or {remedy}"
+            )
+    if is_named and (what := misfit(events, chosen)):
+        raise Malformed(
+            f"{chosen.called} returns what clients sent, but this history has {what}; choose another model"
+        )
+
+
+def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataType:
     """Returns a model that also judges the versions in the answers. Adds the versions that it cannot judge to `dropped`."""
     names = {name for more in events.more.values() for name in more.get("versions", ())}
     # A delete may reset the version of its key.
@@ -149,7 +181,7 @@ def _with_versions(chosen: Model, events: Events, dropped: set[str]) -> Model:
     return chosen
 
 
-def _guessed(chosen: Model, events: Events) -> Model:
+def _guessed(chosen: DataType, events: Events) -> DataType:
     """Weakens the guarantee of a guessed model, because the operations do not show what the database promises.
 
     Counters become `eventual`, because many counters promise no order of their reads. A bank without transfers becomes
@@ -164,15 +196,14 @@ def _guessed(chosen: Model, events: Events) -> Model:
     return msgspec.structs.replace(chosen, terms=terms)
 
 
-def with_terms(
-    chosen: Model,
+def add_guarantee(
+    chosen: DataType,
     format: Format,
     ops: list[Op],
     keys: int,
     history: Callable[[Header], History],
     *,
     initial: Any = UNSET,
-    part: str = "",
 ) -> Reading:
     """Chooses the guarantee to judge, and returns a history with this guarantee in its header.
 
@@ -187,34 +218,27 @@ def with_terms(
 
         def meant(nil_reads: str) -> Reading:
             clear = msgspec.structs.replace(format, nil_reads=nil_reads)
-            return with_terms(chosen, clear, ops, keys, history, initial=initial, part=part)
+            return add_guarantee(chosen, clear, ops, keys, history, initial=initial)
 
         if not any(map(_reads_nil, ops)):
             return meant("anything")
-        return meant("nothing").or_else(
-            msgspec.structs.replace(meant("anything"), doubt=NIL_UNCLEAR, cautious=True)
-        )
+        return meant("nothing").with_ambiguity(Ambiguity(meant("anything"), NIL_UNCLEAR))
 
-    # etcd numbers its changes. These numbers show which keys existed before the test.
-    numbered = any("revision" in op.meta for op in ops)
-
-    def taken(initial: Any, why: str = "", doubt: str = "", other: Reading | None = None) -> Reading:
+    def taken(initial: Any, doubt: str = "") -> Reading:
         terms, tail = _terms(chosen, format, ops, initial)
         asked = {op.f for op in ops}
         watched = "watch" in asked and bool(asked & {"put", "cas"})
         unjudged = "watch" in asked and not watched
         # Watches also test the writes, so the history need not contain reads.
         header = _header(format, chosen, {**terms, "unread": "valid"} if watched else terms)
-        if watched or numbered:
+        if watched:
             header.guarantees["watch"] = True
         return Reading(
             history=history(header),
             format=format.name,
             model=chosen.name,
             judged_by=tuple(header.guarantees),
-            message=f"read as {format.called} of {chosen.called}{f' of {keys} keys' if keys > 1 else ''}{tail}{why}",
-            part=part,
-            other=other,
+            message=f"read as {format.called} of {chosen.called}{f' of {keys} keys' if keys > 1 else ''}{tail}",
             doubt=doubt or ("no client wrote, so the watches were not judged" if unjudged else ""),
         )
 
@@ -230,25 +254,22 @@ def with_terms(
         lists = any(step[0] == "append" for op in ops if op.f == "txn" for step in op.value or ())
         return taken(initial, doubt=initial_values.unusual(initial_values.unwritten_values(ops), lists=lists))
     if chosen.checker == "queue" and initial is UNSET and (old := initial_values.old_messages(ops)):
-        doubt = (
+        question = (
             f"no client sent {scalar_text(old[0])}, so it may have been in the queue before the test; "
             "add --initial nil if the queue was empty, or name its messages, such as --initial '[8 9]'"
         )
-        return taken(UNSET, other=taken(old, doubt=doubt))
+        return taken(UNSET).with_ambiguity(Ambiguity(taken(old), question))
     if not (registers or chosen.checker == "counter") or initial is not UNSET or format.initial is not UNSET:
         return taken(initial)
-    guess_initial = initial_values.registers if registers else initial_values.counters
-    guessed = None if numbered else guess_initial(ops)
-    if guessed is None:
-        return taken(UNSET)
-    found, doubt = guessed
-    values = {value for _, value in found}
-    if values == {0}:
-        return taken(0)
-    why = f"; the initial value {'nil' if registers else 0} would not explain the reads"
-    # If `values` is empty, try 0. Registers may have begun with 0 even if clients wrote 0 before the first read of it.
-    first = {str(key): value for key, value in found} if len(values) > 1 else next(iter(values), 0)
-    return taken(UNSET, other=taken(first, why, doubt))
+    if registers:
+        found = initial_values.find_in_registers(ops, _empty(ops))
+    else:
+        found = initial_values.find_in_counters(ops, final=chosen.terms.get("reads") == "final")
+    reading = taken(found.shown, found.doubt)
+    if found.possible is UNSET:
+        return reading
+    # A counter's other value makes some reads right and others wrong. A register's only explains more reads.
+    return reading.with_ambiguity(Ambiguity(taken(found.possible), found.question, bool(registers)))
 
 
 def _in_range(events: Events) -> Events:
@@ -266,14 +287,14 @@ def _in_range(events: Events) -> Events:
     return events
 
 
-def _header(format: Format, model: Model, guarantee: dict[str, Any]) -> Header:
+def _header(format: Format, model: DataType, guarantee: dict[str, Any]) -> Header:
     guarantees = {model.checker: guarantee or True} if model.checker else {}
     return Header(
         name=format.name, world="foreign", system=format.name, workload=model.name, guarantees=guarantees
     )
 
 
-def _operations(events: Events, model: Model, *, keyed: bool) -> dict[str, Operation]:
+def _operations(events: Events, model: DataType, *, keyed: bool) -> dict[str, Operation]:
     """Returns the operations of a model.
 
     If a `dequeue` returns a list, this usually means several messages. But if a client sent the same list to the queue,
@@ -298,7 +319,9 @@ def _operations(events: Events, model: Model, *, keyed: bool) -> dict[str, Opera
     return {**model.operations, "dequeue": Operation("dequeue", result=received)}
 
 
-def _accepting_text(events: Events, model: Model, operations: dict[str, Operation]) -> dict[str, Operation]:
+def _accepting_text(
+    events: Events, model: DataType, operations: dict[str, Operation]
+) -> dict[str, Operation]:
     """Returns operations that convert text to numbers, if clients sent numbers but got text, as from Redis."""
     if not model.operations or model.checker in ("lock", "unique_ids") or not returns_text(events):
         return operations
@@ -318,7 +341,8 @@ class Answers:
     If a database gives a single strange answer, such as NaN for the value of a counter, this operation counts as unanswered.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, nil_is_failure: bool = False) -> None:
+        self._nil_is_failure = nil_is_failure
         self.odd: dict[str, str] = {}
         """Maps each operation to its first strange answer."""
         self.dropped: set[str] = set()
@@ -328,6 +352,8 @@ class Answers:
     def take(self, convert: Callable[[Any], Any], events: Events, row: int, value: Any) -> tuple[str, Any]:
         """Returns the type of the completion, and the result."""
         f = events.f[row]
+        if value is None and self._nil_is_failure:
+            return "info", None
         try:
             result = convert(value)
         except Malformed as problem:
@@ -343,7 +369,7 @@ class Answers:
                 raise Malformed(f"{problem}; use an intact copy or another model")
 
 
-def translated(events: Events, model: Model, *, keyed: bool, answers: Answers | None = None) -> list[Op]:
+def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers | None = None) -> list[Op]:
     """Translates events into sunder's operations. If `keyed`, the values in the file have the form `[key value]`.
 
     Raises Malformed if a completion has no invocation, or if a value does not fit the model.
@@ -454,16 +480,11 @@ def _rest(more: dict[str, Any]) -> tuple[str | None, str | None, dict[str, Any]]
     return (
         said,
         where,
-        flags
-        | {
-            name: more[name]
-            for name in ("revision", "version", "until", "prefix", "transaction", "batch")
-            if name in more
-        },
+        flags | {name: more[name] for name in ("version", "transaction", "batch") if name in more},
     )
 
 
-def _terms(model: Model, format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
+def _terms(model: DataType, format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
     """Returns the guarantee to judge, and its description for the user."""
     if model.checker == "linearizability" and model.operations:
         return _register_terms(model, format, ops, initial)
@@ -512,7 +533,9 @@ def _transaction_terms(format: Format, ops: list[Op], initial: Any) -> tuple[dic
     return terms, ""
 
 
-def _register_terms(model: Model, format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
+def _register_terms(
+    model: DataType, format: Format, ops: list[Op], initial: Any
+) -> tuple[dict[str, Any], str]:
     if initial is not UNSET:
         first: Scalar = initial
     elif format.initial is not UNSET:
@@ -542,7 +565,7 @@ def _initially(first: Any) -> str:
 
 def _empty(ops: list[Op]) -> Scalar:
     """Guesses whether registers held nothing (None) or an empty string before the first write. `initial_values.py`
-    guesses other values.
+    finds other values.
 
     If a client read nil, returns None. Otherwise, if clients append, returns "". Otherwise, returns "" only if a client
     read an empty string, and if no delete or cas shows that keys can be missing.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, TypeGuard, cast
 
 from sunder.history.formats.edn import Pairs, Set
@@ -29,6 +30,26 @@ _FINAL_READ = re.compile(r"(final|last)[-_]?read|read[-_]?(final|last)", re.IGNO
 
 VERSION = re.compile(r":?(?!creat)\w*?[-_]?(version|revision)|:?(rev|modified[-_]?index)", re.IGNORECASE)
 """Matches the names of fields with a number that rises with each write."""
+
+
+IGNORE = "ignore"
+"""The meaning of operations that neither change nor show the data."""
+
+
+def rename_operations(events: Events, meanings: Mapping[str, str], dropped: set[str]) -> Events:
+    """Gives the clients' operations the names in `meanings`. Removes those that mean IGNORE, and adds them to `dropped`."""
+    rows: list[int] = []
+    found = Events(lambda row: events.line(rows[row]))
+    found.timed = events.timed
+    for row, (process, f) in enumerate(zip(events.process, events.f, strict=True)):
+        meaning = f if process == "nemesis" else meanings.get(f)
+        if meaning == IGNORE and process != "nemesis":
+            dropped.add(f"the operation :{f[:40]}")
+            continue
+        more = events.more.get(row, {})
+        found.append(process, events.type[row], meaning or f, events.value[row], events.time[row], **more)
+        rows.append(row)
+    return found
 
 
 def usual(events: Events, dropped: set[str]) -> Events:
@@ -64,11 +85,11 @@ def usual(events: Events, dropped: set[str]) -> Events:
         for row in clients:
             if is_pair(value := events.value[row]) and is_pair(value[1]):
                 events.value[row] = [value[0], value[1][1]]
-                _keep(events, row, {"version": value[1][0]}, dropped)
+                keep_version(events, row, {"version": value[1][0]}, dropped)
     _without_versions(events, clients, dropped)
     for row in clients if events.more else ():
         if other := events.more.get(row, {}).get("other"):
-            _keep(events, row, other, dropped)
+            keep_version(events, row, other, dropped)
     sent = {str(events.value[row]) for row in clients if events.f[row] == "enqueue"}
     for row in clients if "dequeue" in asked else ():
         # Some clients report an empty queue as a failure.
@@ -94,7 +115,7 @@ def usual(events: Events, dropped: set[str]) -> Events:
     return events
 
 
-def _keep(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:
+def keep_version(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:
     """Keeps the version among the `fields` that an answer has besides its value. Adds all others to `dropped`."""
     for name, value in fields.items() if events.type[row] == "ok" else ():
         if type(value) is int and VERSION.fullmatch(str(name)):
@@ -142,7 +163,7 @@ def _without_versions(events: Events, clients: list[int], dropped: set[str]) -> 
             several = cast("list[Any]", answer) if isinstance(plain, list) else [answer]
             for each in several if plain is not answer else ():
                 rest = {place: entry for place, entry in _entries(each).items() if place != places[0]}
-                _keep(events, row, rest, dropped)
+                keep_version(events, row, rest, dropped)
 
 
 _SENDING = frozenset({"write", "w", "set", "put", "enqueue", "add"})

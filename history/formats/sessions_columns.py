@@ -13,10 +13,10 @@ import numpy as np
 
 from sunder.history.columns import FAIL, INVOKE, NOTHING, OK, Int64
 from sunder.history.compiled import NoColumns
+from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.formats.events import Format
 from sunder.history.formats.large import Scanned, columns_of
-from sunder.history.formats.meaning import Reading, with_terms
-from sunder.history.formats.models import MODELS
+from sunder.history.formats.meaning import Reading, add_guarantee
 from sunder.history.formats.tools.sessions import PLUME_FILE
 from sunder.history.maps import Events as Table
 from sunder.history.op import Header, Op
@@ -129,7 +129,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     scanned = Scanned(
         b"", LINES, events, np.arange(count + 1), ["txn"], partner, int(client.max(initial=0)) + 1, 0
     )
-    columns, _ = columns_of(scanned, MODELS["txn"])
+    columns, _ = columns_of(scanned, DATA_TYPES["txn"])
     lines = SessionLines(table, events, invoked, partner, keys)
 
     def history(header: Header) -> Stored:
@@ -137,7 +137,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
         found.known(read_transactions, table)
         return found
 
-    return with_terms(MODELS["txn"], format, [], 1, history, initial=initial)
+    return add_guarantee(DATA_TYPES["txn"], format, [], 1, history, initial=initial)
 
 
 def _transactions(session: Int64, transaction: Int64) -> tuple[Int64, Int64, Any]:

@@ -2,8 +2,8 @@
 
 from typing import Any, cast
 
-from sunder.history.formats.events import Events
-from sunder.history.formats.models import REGISTER
+from sunder.history.formats.data_types import REGISTER
+from sunder.history.formats.events import Events, filled_fields
 
 
 def as_transactions(events: Events) -> tuple[Events | None, bool]:
@@ -26,14 +26,14 @@ def as_transactions(events: Events) -> tuple[Events | None, bool]:
                 return None, False
             if any(isinstance(key, list | dict) for key in cast("list[Any]", value or [])):
                 return None, False
-            certain |= reads and value not in (None, [], {})
+            certain |= reads and value not in (None, [], {}) and not filled_fields(value)
         elif reads and not isinstance(value, dict | None):
             return None, False
     maps = [cast("dict[Any, Any]", value) for value in events.value if isinstance(value, dict)]
     if not maps or any(isinstance(value, list) for each in maps for value in each.values()):
         return None, False
     every = [key for each in maps for key in each]
-    found = Events(events.line, events.part)
+    found = Events(events.line)
     asked: dict[int | str, dict[Any, Any]] = {}
     for row, process in enumerate(events.process):
         f: str = events.f[row]

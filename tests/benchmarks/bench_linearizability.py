@@ -36,7 +36,7 @@ def measure(what: str, count: int, work: Callable[[], Any]) -> None:
 
 
 def others(paths: list[str]) -> None:
-    histories = [each.history for path in paths for each in catalog.load_histories(Path(path))]
+    histories = [catalog.load_history(Path(path)).history for path in paths]
     for history in histories:
         _ = history.client
     wrong = sum(Linearizability().check(history).valid is Valid.INVALID for history in histories)

@@ -117,14 +117,13 @@ def test_a_damaged_file_is_judged_or_refused_in_one_sentence(file: Path, random:
         if not body:
             break
     try:
-        found = catalog.parse_histories(bytes(body))
+        found = catalog.parse_history(bytes(body))
     except Malformed as problem:
         assert 0 < len(str(problem)) < 600
         assert "\n" not in str(problem)
         return
-    for one in found:
-        assert len(one.history.operations) <= len(one.history.events)
-        assert one.message
+    assert len(found.history.operations) <= len(found.history.events)
+    assert found.message
 
 
 @pytest.mark.parametrize(
@@ -170,8 +169,6 @@ def test_a_damaged_file_is_judged_or_refused_in_one_sentence(file: Path, random:
         ),
         (b'{"type":"invoke","f":"read","process":0}\n{"type":', "line 2: this is not an operation"),
         (b'[{"type":"invoke"' + b"[" * 100_000, "this is not an array of operations"),
-        (b'{"ops":[{"process":"a","f":"write","call":3,"ret":1,"value":1}]}', "returns before its call"),
-        (b'{"ops":[{"process":"a","f":"write","call":"x"}]}', "this is not a table of operations"),
         (b"INFO  jepsen.util - 0\t:invoke\t:cas\t[1\n", "line 1: '[' is never closed"),
         (b"0\t:invoke\t:read\tnil\nwhat is this\n", "line 2: this is not an operation"),
         (b"[{:type " + b"[" * 100_000, "more than 200 nested brackets"),
@@ -223,7 +220,7 @@ def test_a_log_that_ends_inside_a_value_is_judged_only_on_request(tmp_path: Path
 @pytest.mark.parametrize("last", ["0 :ok :read nil", "0 :ok :read [4]", "0 :ok :read 45\n"])
 def test_a_log_may_end_without_a_line_break(last: str) -> None:
     log = f"0 :invoke :write 45\n0 :ok :write 45\n0 :invoke :read nil\n{last}"
-    assert len(catalog.parse_histories(log.encode())[0].history) == 4
+    assert len(catalog.parse_history(log.encode()).history) == 4
 
 
 @pytest.mark.parametrize(
@@ -237,7 +234,7 @@ def test_a_log_may_end_without_a_line_break(last: str) -> None:
 def test_a_truncated_file_keeps_its_complete_operations(tmp_path: Path, written: bytes) -> None:
     file = tmp_path / "cut"
     file.write_bytes(written)
-    (found,) = catalog.load_histories(file, partial=True)
+    found = catalog.load_history(file, partial=True)
     assert (len(found.history), "ignored" in found.message) == (1, True)
 
 
@@ -276,7 +273,7 @@ def test_an_unclosed_vector_is_judged_completely(tmp_path: Path) -> None:
 )
 def test_hostile_files_end_at_once(body: bytes, told: str) -> None:
     try:
-        (found,) = catalog.parse_histories(body)
+        found = catalog.parse_history(body)
         assert told in found.message
     except Malformed as problem:
         assert told in str(problem)
@@ -285,8 +282,8 @@ def test_hostile_files_end_at_once(body: bytes, told: str) -> None:
 def test_an_error_message_is_one_printable_line_whatever_the_file_contains() -> None:
     body = b'{:type :ok :f :read :process "a\\nb\x1b[31m" :value 1}\n'
     with pytest.raises(Malformed, match=r"process a b \[31m completes :read"):
-        catalog.parse_histories(body)
-    (found,) = catalog.parse_histories(b"{:type :info :f :a\x1bc :process 0}\n")
+        catalog.parse_history(body)
+    found = catalog.parse_history(b"{:type :info :f :a\x1bc :process 0}\n")
     assert "(:a c)" in found.message
 
 
@@ -353,32 +350,12 @@ def test_a_counter_may_begin_with_a_whole_number_only() -> None:
     assert "returned 100, but the initial value 101 and all adds acknowledged" in judged["message"]
 
 
-CONVER = b"""{"tests": [
- {"name": "late read", "ops": [
-  {"process": "a", "f": "write", "call": 1, "ret": 3, "value": 1},
-  {"process": "b", "f": "write", "call": 4, "ret": 5, "value": 2},
-  {"process": "a", "f": "read", "call": 6, "ret": 7, "value": 1}]},
- {"name": "at once", "ops": [
-  {"process": "a", "f": "write", "call": 1, "ret": 3, "value": 1},
-  {"process": "b", "f": "read", "call": 3, "ret": 5, "value": 0}]}]}"""
-
-
-def test_each_of_convers_tables_is_judged_separately(tmp_path: Path) -> None:
-    file = tmp_path / "tables.json"
-    file.write_bytes(CONVER)
-    code, (late, at_once), _ = check(str(file))
-    assert code == exits.INVALID
-    assert (late["part"], late["verdict"], late["format"]) == ("late read", "invalid", "conver")
-    # If a read begins at the moment when a write ends, either may have come first.
-    assert (at_once["part"], at_once["verdict"]) == ("at once", "valid")
-
-
 def test_a_keyword_is_not_recognised_by_its_beginning_alone() -> None:
     first, second = "{:process 0 :type :info :f :read}\n", "{:process:7 1 :process:0 :type :info :f :read}\n"
     with pytest.raises(Malformed, match="line 2: "):
-        catalog.parse_histories((first + second).encode())
+        catalog.parse_history((first + second).encode())
     with pytest.raises(Malformed, match="line 2: "):
-        catalog.parse_histories((first + first.replace(":process 0", ":process:0")).encode())
+        catalog.parse_history((first + first.replace(":process 0", ":process:0")).encode())
 
 
 def test_a_nil_key_counts_as_no_key(tmp_path: Path) -> None:
@@ -405,7 +382,7 @@ WROTE_TWO_KEYS = (
 
 @pytest.mark.parametrize("answer", ["[1 5]", "nil"])
 def test_a_nil_response_without_a_key_belongs_to_the_requested_key(answer: str) -> None:
-    (found,) = catalog.parse_histories(keyed(*WROTE_TWO_KEYS, ("ok", "read", answer)), nil_reads="anything")
+    found = catalog.parse_history(keyed(*WROTE_TWO_KEYS, ("ok", "read", answer)), nil_reads="anything")
     assert {o.key for o in found.history.client} == {1, 2}
     assert check_all(found.history, found.judged_by)[0].valid is not Valid.INVALID
 
@@ -419,13 +396,13 @@ def test_a_nil_response_without_a_key_belongs_to_the_requested_key(answer: str) 
 )
 def test_a_response_for_another_key_is_refused(body: bytes) -> None:
     with pytest.raises(Malformed, match="process 0 asked for key 1 but got an answer for key 2"):
-        catalog.parse_histories(body)
+        catalog.parse_history(body)
 
 
 def test_the_key_nil_differs_from_the_text_nil() -> None:
     said = [("write", "[nil 5]"), ("write", '["nil" 6]'), ("read", "[nil nil]")]
     body = keyed(*((kind, f, value) for f, value in said for kind in ("invoke", "ok")))
-    assert len({o.key for o in catalog.parse_histories(body)[0].history.client}) == 2
+    assert len({o.key for o in catalog.parse_history(body).history.client}) == 2
 
 
 @pytest.mark.parametrize("final", ["false", "nil"])
@@ -458,11 +435,11 @@ def test_only_a_counter_of_maelstrom_may_be_wrong_before_the_final_reads(
 def test_a_byte_order_mark_is_ignored(name: str) -> None:
     body = (FORMATS / "golden" / name).read_bytes()
     assert (
-        catalog.parse_histories(b"\xef\xbb\xbf" + body)[0].history.events
-        == catalog.parse_histories(body)[0].history.events
+        catalog.parse_history(b"\xef\xbb\xbf" + body).history.events
+        == catalog.parse_history(body).history.events
     )
     line = b'{"process":0,"type":"info","f":"read"}\n'
-    assert len(catalog.parse_histories(b"\xef\xbb\xbf[" + line + b"]")[0].history) == 1
+    assert len(catalog.parse_history(b"\xef\xbb\xbf[" + line + b"]").history) == 1
 
 
 def test_a_reformatted_history_of_sunder_is_recognised(tmp_path: Path) -> None:
@@ -548,7 +525,7 @@ def test_check_prints_how_it_read_the_file() -> None:
 
 ELSEWHERE = os.environ.get("SUNDER_FOREIGN_HISTORIES")
 """A folder with histories that must not be distributed with sunder. Its `manifest.json` lists the files of each subfolder.
-Each file has the expected result under `linearizable` or `valid`. The files of Conver contain their own `verdicts`.
+Each file has the expected result under `linearizable` or `valid`.
 """
 
 WITHOUT_READS = "jepsen/counter.edn"
@@ -572,11 +549,5 @@ def test_downloaded_samples_get_their_published_verdicts() -> None:
             right = "unknown" if f"{folder}/{name}" == WITHOUT_READS else "valid" if good else "invalid"
             if [f["verdict"] for f in found] != [right]:
                 wrong.append(f"{folder}/{name}: {found}")
-    for file in top.glob("conver/*.json"):
-        _, found, _ = check(str(file))
-        for table, said in zip(msgspec.json.decode(file.read_bytes())["tests"], found, strict=True):
-            judged += 1
-            if said["verdict"] != ("valid" if table["verdicts"]["LIN"] else "invalid"):
-                wrong.append(f"{file.name} {table['name']}: {said}")
     assert wrong == []
     assert judged

@@ -13,14 +13,14 @@ import pytest
 from commands import printed
 
 from sunder.harness.config.settings import UsageError
-from sunder.harness.judging.histories import check_history, parse_options, read_histories
+from sunder.harness.judging.histories import check_history, parse_options, read_history
 from sunder.history.formats import catalog
 from sunder.history.history import Malformed
 
 
 def judged(body: bytes | str, **options: Any) -> tuple[str, str, str]:
     """Returns the format, the model and the verdict."""
-    [found] = catalog.parse_histories(body.encode() if isinstance(body, str) else body, **options)
+    found = catalog.parse_history(body.encode() if isinstance(body, str) else body, **options)
     result = check_history(found)
     return result.read.format, result.read.model, str(result.verdict)
 
@@ -44,44 +44,9 @@ def logged(*lines: str) -> str:
     )
 
 
-def go(*rows: tuple[int, Any, int, Any, int], indent: int | None = None) -> str:
+def go(*rows: tuple[int, Any, int, Any, int]) -> str:
     keys = ("ClientId", "Input", "Call", "Output", "Return")
-    return "\n".join(json.dumps(dict(zip(keys, row, strict=True)), indent=indent) for row in rows)
-
-
-def put(key: str, value: str, *conditions: dict[str, Any], lease: int = 0) -> dict[str, Any]:
-    """Returns a request of etcd's robustness tests."""
-    step = {"Type": "put-operation", "Put": {"Key": key, "Value": {"Value": value}, "LeaseID": lease}}
-    return {
-        "Type": "txn",
-        "Range": None,
-        "Txn": {"Conditions": list(conditions) or None, "OperationsOnSuccess": [step]},
-    }
-
-
-def done(revision: int, *, failure: bool = False) -> dict[str, Any]:
-    return {
-        "Txn": {"Failure": failure, "Results": [] if failure else [{"KVs": None}]},
-        "Revision": revision,
-        "Error": "",
-    }
-
-
-def get(start: str, end: str = "", revision: int = 0) -> dict[str, Any]:
-    return {
-        "Type": "range",
-        "Txn": None,
-        "Range": {"Start": start, "End": end, "Limit": 0, "Revision": revision},
-    }
-
-
-def found(revision: int, **values: str) -> dict[str, Any]:
-    kvs = [{"Key": key, "Value": {"Value": value}, "ModRevision": revision} for key, value in values.items()]
-    return {"Range": {"KVs": kvs, "Count": len(kvs)}, "Revision": revision}
-
-
-def if_unchanged(key: str, revision: int) -> dict[str, Any]:
-    return {"Key": key, "ExpectedRevision": revision, "ExpectedVersion": 0}
+    return "\n".join(json.dumps(dict(zip(keys, row, strict=True))) for row in rows)
 
 
 A1 = [["append", "a", 1]]
@@ -255,52 +220,6 @@ def test_a_cas_that_failed_with_an_error_proves_nothing_about_the_register(prefi
     assert judged("".join(f"{prefix}{line}\n" for line in lines))[2] == "valid"
 
 
-ETCD = {
-    "a put disappears": (go((1, put("k", "1"), 1, done(2), 2), (2, get("k"), 3, found(2), 4)), "invalid"),
-    "a list lacks a key": (go((1, put("k", "1"), 1, done(2), 2), (2, get("a", "z"), 3, found(2), 4)), "invalid"),
-    "a list of other keys": (go((1, put("k", "1"), 1, done(2), 2), (2, get("a", "b"), 3, found(2), 4)), "unknown"),
-    "an old revision": (go((1, put("k", "1"), 1, done(2), 2), (2, get("k", revision=1), 3, found(2), 4)), "valid"),
-    "both of two conditional puts succeed": (
-        go(
-            (1, put("k", "1"), 1, done(2), 2),
-            (1, put("k", "2", if_unchanged("k", 2)), 3, done(3), 4),
-            (2, put("k", "3", if_unchanged("k", 2)), 5, done(4), 6),
-        ),
-        "invalid",
-    ),
-    "one of two conditional puts succeeds": (
-        go(
-            (1, put("k", "1"), 1, done(2), 2),
-            (1, put("k", "2", if_unchanged("k", 2)), 3, done(3), 4),
-            (2, put("k", "3", if_unchanged("k", 2)), 5, done(3, failure=True), 6),
-            (2, get("k"), 7, found(3, k="2"), 8),
-        ),
-        "valid",
-    ),
-    "a lease ends": (
-        go(
-            (1, put("k", "1", lease=7), 1, done(2), 2),
-            (1, {"Type": "leaseRevoke", "LeaseRevoke": {"LeaseID": 7}}, 3, {"LeaseRevoke": {}, "Revision": 3}, 4),
-            (2, get("k"), 5, found(3), 6),
-        ),
-        "valid",
-    ),
-    "a put without an answer": (
-        go((1, put("k", "1"), 1, {"Error": "timeout"}, 2), (2, get("k"), 3, found(2, k="1"), 4)),
-        "valid",
-    ),
-}  # fmt: skip
-
-
-@pytest.mark.parametrize("name", ETCD)
-def test_reports_of_etcds_robustness_tests_are_judged(name: str) -> None:
-    body, verdict = ETCD[name]
-    assert judged(body) == ("porcupine-json", "kv", verdict)
-    assert judged("[" + body.replace("\n", ",") + "]")[2] == verdict
-    indented = "\n".join(json.dumps(json.loads(line), indent=2) for line in body.splitlines())
-    assert judged(indented)[2] == verdict
-
-
 def test_porcupines_own_store_is_judged() -> None:
     rows = [
         (0, {"op": 1, "key": "x", "value": "1"}, 0, {"value": ""}, 10),
@@ -317,18 +236,6 @@ def test_porcupines_register_is_judged() -> None:
         rows = [(1, read, 0, found[0], 10), (1, write, 10, 0, 20)]
         rows += [(1, read, 20 + 10 * i, each, 30 + 10 * i) for i, each in enumerate(found[1:])]
         assert judged(go(*rows)) == ("porcupine-json", "kv", verdict)
-
-
-def test_the_clients_of_an_etcd_report_are_one_history(tmp_path: Path) -> None:
-    writer, reader = (tmp_path / f"client-{n}" / "operations.json" for n in (1, 2))
-    for file, body in (
-        (writer, go((1, put("k", "1"), 1, done(2), 2), indent=2)),
-        (reader, go((2, get("k"), 3, found(2, k="1"), 4), indent=2)),
-    ):
-        file.parent.mkdir()
-        file.write_text(body)
-    for path in (tmp_path, reader):
-        assert json.loads(printed(["check", "--json", str(path)]).out)["format"] == "porcupine-json"
 
 
 DBCOP = """[{"committed": true, "events": [
@@ -353,10 +260,10 @@ def test_transactions_without_times_are_judged_by_session(name: str, tmp_path: P
     file = tmp_path / "history"
     file.write_text(body)
     options = parse_options(isolation="snapshot-isolation")
-    [weaker] = read_histories(file, options)
+    weaker = read_history(file, options)
     assert check_history(weaker).verdict == "valid"
     with pytest.raises(UsageError, match="does not say when transactions began"):
-        read_histories(file, parse_options(isolation="strict-serializable"))
+        read_history(file, parse_options(isolation="strict-serializable"))
 
 
 @pytest.mark.parametrize(
@@ -381,7 +288,7 @@ def test_sessions_keep_their_order_and_aborted_writes_stay_hidden(body: str, ver
 )
 def test_a_line_in_another_format_is_refused(body: str, line: int) -> None:
     with pytest.raises(Malformed, match=f"line {line}: this is not a"):
-        catalog.parse_histories(body.encode())
+        catalog.parse_history(body.encode())
 
 
 KAFKA = """{:process 0 :type :invoke :f :txn :value [[:send 3 1] [:send 4 2] [:poll]]}
@@ -462,9 +369,13 @@ def test_a_compressed_history_is_recognised_by_its_content(tmp_path: Path) -> No
 
 
 BODIES = [
-    *(body for cases in (TRANSACTIONS, BANK, QUEUE, ETCD) for body, _ in cases.values()),
+    *(body for cases in (TRANSACTIONS, BANK, QUEUE) for body, _ in cases.values()),
     *(body for body, _ in SKEW.values()),
     KAFKA,
+    go(
+        (0, {"op": 1, "key": "x", "value": "1"}, 0, {}, 10),
+        (1, {"op": 0, "key": "x"}, 20, {"value": "1"}, 30),
+    ),
 ]
 
 
@@ -478,10 +389,9 @@ def test_a_damaged_history_is_judged_or_refused() -> None:
                 (words[other], "", "[]", "{}", "null", "9" * 5000, "[[1]]", '"a"', "-1")
             )
         try:
-            read = catalog.parse_histories("".join(words).encode())
+            read = catalog.parse_history("".join(words).encode())
         except Malformed as problem:
             assert 0 < len(str(problem)) < 600
             continue
-        for each in read:
-            result = check_history(each)
-            assert result.verdict != "harness-error", (result.message, "".join(words))
+        result = check_history(read)
+        assert result.verdict != "harness-error", (result.message, "".join(words))

@@ -52,7 +52,7 @@ def check(
 ) -> int:
     """Judge saved histories, including those of other tools.
 
-    PATH is a run folder, a history file of sunder, Jepsen, Maelstrom, Porcupine or Conver, or a folder with many of
+    PATH is a run folder, a history file of sunder, Jepsen, Maelstrom or Porcupine, or a folder with many of
     them. The worst result decides the exit code. From worst to best: 1 invalid, 255 a checker failed,
     254 unreadable, 2 unknown, 0 valid.
 
@@ -71,7 +71,7 @@ def check(
             continue
         try:
             with allowed.history():
-                for result in check_file(
+                result = check_file(
                     path,
                     checkers or (),
                     options,
@@ -79,11 +79,11 @@ def check(
                     partial=partial,
                     allowed=allowed,
                     progress=progress_on,
-                ):
-                    note_remarks(path, result)
-                    judged = _described(path, result, options, allowed)
-                    codes.append(judged.exit_code)
-                    _show(judged, result, as_json=as_json)
+                )
+                note_remarks(path, result)
+                judged = _described(path, result, options, allowed)
+                codes.append(judged.exit_code)
+                _show(judged, result, as_json=as_json)
             continue
         except (OverBudget, MemoryError) as problem:
             message = f"unknown: the history was not read: {allowed.too_little(problem)}"
@@ -120,12 +120,11 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
     If the history could not be read, `verdict` is None and `error` says why.
 
     The following fields are set only for histories of other tools. `format` names the tool, and `model` the type of
-    data. `took` says how the file was interpreted. `part` names the history if the file contains several.
+    data. `took` says how the file was interpreted.
     """
 
     version: int = run_files.VERSION
     path: str
-    part: str = ""
     format: str = ""
     model: str = ""
     took: str = ""
@@ -145,10 +144,13 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
 def _described(path: Path, result: Checked, options: FormatOptions, allowed: ResourceLimits) -> Judged:
     read = result.read
     names = "--format, --model or --initial" if "initially" in read.message else "--format or --model"
-    remedy = f"; if that is wrong, add {names}" if read.message and not options.model else ""
+    remedy = (
+        f"; if that is wrong, add {names}"
+        if read.message and not options.model and "--" not in read.message
+        else ""
+    )
     return Judged(
         path=str(path),
-        part=read.part,
         format=read.format,
         model=read.model,
         took=read.message + remedy,
@@ -167,7 +169,7 @@ def _show(judged: Judged, result: Checked | None, *, as_json: bool) -> None:
         screen.json(judged)
     elif judged.verdict is not None and judged.error is None:
         screen.prose(screen.headline(judged.verdict, judged.message))
-        screen.out(f"    {judged.path}" + (f" ({judged.part})" if judged.part else ""))
+        screen.out(f"    {judged.path}")
         if judged.took:
             screen.prose(f"    {judged.took}")
         if result is not None and result.read.history.large:

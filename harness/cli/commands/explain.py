@@ -55,15 +55,14 @@ def explain(
 
         checkers = results.read_run(path).settings.checkers or None
     with allowed.history():
-        several = list(
-            check_file(path, checkers or (), options, partial=partial, allowed=allowed, progress=progress_on)
+        result = check_file(
+            path, checkers or (), options, partial=partial, allowed=allowed, progress=progress_on
         )
-    for result in several:
-        note_remarks(path, result)
-    code = exits.worst([exits.OF[result.verdict] for result in several])
-    found = anomalies_in(several)
+    note_remarks(path, result)
+    code = exits.OF[result.verdict]
+    found = anomalies_in([result])
     if not found:
-        why = next((f" ({each.message})" for each in several if each.verdict is not Valid.VALID), "")
+        why = "" if result.verdict is Valid.VALID else f" ({result.message})"
         screen.prose(f"{path}: no anomaly was found{why}")
         return code
     if number is not None and not 1 <= number <= len(found):
@@ -79,7 +78,7 @@ def explain(
         listed = min(len(found), max(1, sum(f.verdict.judged for f in found)) + MEASURED_MAX)
         for i, other in enumerate(found[1:listed], 2):
             screen.prose(f"{i}  {other}")
-        dropped = sum(verdict.more for result in several for verdict in result.checks)
+        dropped = sum(verdict.more for verdict in result.checks)
         if more := len(found) - listed + dropped:
             screen.prose(f"and {more:,} more anomalies")
     return code

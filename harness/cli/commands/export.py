@@ -8,14 +8,14 @@ import click
 from sunder.harness.cli.options import FILE, option, writing
 from sunder.harness.config.settings import UsageError
 from sunder.harness.judging.archives import SUFFIX
-from sunder.harness.judging.histories import check_history, read_histories
+from sunder.harness.judging.histories import read_history
 from sunder.harness.judging.sources import history_file
 from sunder.harness.machine import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
 from sunder.harness.reproduce import capsule as capsules
 from sunder.history.formats import export as formats
-from sunder.history.history import History, Malformed
+from sunder.history.history import Malformed
 
 
 @click.command()
@@ -37,7 +37,7 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
         raise UsageError("choose a format: add --edn")
     file = history_file(path)
     try:
-        exported = formats.edn(_only_history(file), key)
+        exported = formats.edn(read_history(file).history, key)
     except Malformed as problem:
         raise UsageError(f"{file} cannot be exported: {problem}") from None
     if output is None:
@@ -51,15 +51,6 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
     screen.note(f"to check the exported history, use the model {exported.model}")
     sys.stdout.flush()
     return exits.VALID
-
-
-def _only_history(file: Path) -> History:
-    found = read_histories(file)
-    if len(found) != 1:
-        raise UsageError(f"{file} holds {len(found)} histories: split it, because only one can be exported")
-    # If a file has two interpretations, such as two initial values of registers, judge it to find out which one is
-    # right.
-    return (check_history(found[0]).read if found[0].other else found[0]).history
 
 
 @click.command()

@@ -1,9 +1,7 @@
 """`sunder report`: writes the HTML report of a saved run, or of a history from another tool."""
 
-import re
 import shlex
 import webbrowser
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -50,29 +48,27 @@ def report(
         raise UsageError(f"--output names one file for {len(paths)} reports: give one path at a time")
     for path in paths:
         try:
-            for file in _write(path, output, options, allowed):
-                screen.out(str(file))
-                if opens and not webbrowser.open(file.resolve().as_uri()):
-                    screen.note(f"could not start a browser: open {file} yourself")
+            file = _write(path, output, options, allowed)
+            screen.out(str(file))
+            if opens and not webbrowser.open(file.resolve().as_uri()):
+                screen.note(f"could not start a browser: open {file} yourself")
         except OSError as problem:
             where = output or f"the report of {path}"
             raise UsageError(f"cannot write {where}: {problem.strerror}: choose another --output") from None
     return exits.VALID
 
 
-def _write(
-    path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits
-) -> Iterator[Path]:
+def _write(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:
     path = sources.opened(path)
     if _is_bare_history(path):
-        yield from _of_history(path, output, options, allowed)
-    elif options != GUESS:
+        return _of_history(path, output, options, allowed)
+    if options != GUESS:
         raise UsageError(
-            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, --nil-reads and --isolation"
+            f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, "
+            "--nil-reads, --operations and --isolation"
         )
-    else:
-        with allowed.history(), allowed.step("report"):
-            yield _of_run(path, output)
+    with allowed.history(), allowed.step("report"):
+        return _of_run(path, output)
 
 
 def _is_bare_history(path: Path) -> bool:
@@ -93,38 +89,28 @@ def _of_run(path: Path, output: Path | None) -> Path:
     return write_report(saved, history, logs, command=results.repeating(saved), output=output)
 
 
-def _of_history(
-    path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits
-) -> Iterator[Path]:
-    """Writes a report for each history in the file, and yields the paths of the reports."""
+def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:
     from sunder.harness.report.next_steps import Step
     from sunder.harness.report.page import render
 
     file = sources.history_file(path)
     with allowed.history():
-        several = list(check_file(path, options=options, allowed=allowed, progress=progress_on))
-    if output is not None and len(several) > 1:
-        raise UsageError(
-            f"{path} holds {len(several)} histories, but --output names only one file: run again without --output"
+        result = check_file(path, options=options, allowed=allowed, progress=progress_on)
+    history = result.read.history
+    with allowed.history(), allowed.step("report"):
+        page = render(
+            history,
+            results.judged(history.header, result),
+            {},
+            title=file.name,
+            command="",
+            steps=[
+                Step("Judge the history again", f"sunder check {shlex.quote(str(path))}"),
+                Step(
+                    "Explain the anomaly, operation by operation", f"sunder explain {shlex.quote(str(path))}"
+                ),
+            ],
         )
-    for result in several:
-        history, part = result.read.history, result.read.part
-        with allowed.history(), allowed.step("report"):
-            page = render(
-                history,
-                results.judged(history.header, result),
-                {},
-                title=" ".join(filter(None, (file.name, part))),
-                command="",
-                steps=[
-                    Step("Judge the history again", f"sunder check {shlex.quote(str(path))}"),
-                    Step(
-                        "Explain the anomaly, operation by operation",
-                        f"sunder explain {shlex.quote(str(path))}",
-                    ),
-                ],
-            )
-        suffix = f".{re.sub(r'[^A-Za-z0-9_-]+', '-', part)}" if part else ""
-        target = output or file.with_name(f"{file.name}{suffix}.html")
-        results.write_file(target, page)
-        yield target
+    target = output or file.with_name(f"{file.name}.html")
+    results.write_file(target, page)
+    return target

@@ -27,7 +27,7 @@ def again(history: History) -> tuple[str, Valid]:
     """Exports a history, reads it back like any Jepsen file, and returns its model and verdict."""
     exported = export.edn(history)
     text = "\n".join(exported.lines)
-    (found,) = catalog.parse_histories(text.encode(), model=exported.model)
+    found = catalog.parse_history(text.encode(), model=exported.model)
     (verdict,) = check_all(found.history, found.judged_by)
     return found.format, verdict.valid
 

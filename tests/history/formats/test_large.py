@@ -87,6 +87,11 @@ def written(events: list[Op], syntax: str) -> bytes:
             return "\n".join(text_of(named(each)) for each in maps).encode()
 
 
+def read_events(body: bytes) -> tuple[str, tuple[Op, ...]]:
+    found = catalog.parse_history(body)
+    return found.model, tuple(found.history.events)
+
+
 def outcome(body: bytes) -> tuple[Any, ...]:
     """Returns the interpretation, the events and the verdicts of a file."""
 
@@ -101,8 +106,8 @@ def outcome(body: bytes) -> tuple[Any, ...]:
             [(verdict.checker, verdict.valid) for verdict in check_all(history, found.judged_by)],
         )
 
-    [found] = catalog.parse_histories(body)
-    return (*known(found), found.doubt, found.other and known(found.other))
+    found = catalog.parse_history(body)
+    return (*known(found), found.doubt, found.ambiguity and known(found.ambiguity.other))
 
 
 @pytest.mark.parametrize("syntax", ["lines", "array", "edn"])
@@ -111,7 +116,7 @@ def test_a_file_is_read_and_judged_alike(syntax: str) -> None:
         body = written(registers(seed) if seed % 2 else transaction_runs.run(seed), syntax)
         plain = outcome(body)
         with kernels_judge_every_history():
-            assert isinstance(catalog.parse_histories(body)[0].history, Stored), body
+            assert isinstance(catalog.parse_history(body).history, Stored), body
             assert outcome(body) == plain, body
 
 
@@ -156,7 +161,7 @@ def test_a_list_that_was_read_once_is_doubtful_in_every_file() -> None:
     steps = [["append", 1, 5], *(["r", key, found] for key, found in reads)]
     events = [Op(0, kind, "txn", value=[step]) for step in steps for kind in ("invoke", "ok")]
     with kernels_judge_every_history():
-        [found] = catalog.parse_histories(written(events, "lines"))
+        found = catalog.parse_history(written(events, "lines"))
     assert isinstance(found.history, Stored)
     assert "only one read or cas shows 200" in found.doubt
 
@@ -191,12 +196,10 @@ def test_a_damaged_file_never_gets_another_meaning(syntax: str) -> None:
             )
         )
         try:
-            plain = [(f.model, tuple(f.history.events)) for f in catalog.parse_histories(bytes(body))]
+            plain = read_events(bytes(body))
         except Malformed:
             continue
         with kernels_judge_every_history():
-            assert [
-                (f.model, tuple(f.history.events)) for f in catalog.parse_histories(bytes(body))
-            ] == plain, bytes(body)
+            assert read_events(bytes(body)) == plain, bytes(body)
         accepted += 1
     assert accepted > 20

@@ -25,7 +25,9 @@ def verdict(*operations: tuple[str, Any, Any], **options: str) -> str:
 @pytest.mark.parametrize("asked", [ALL, ["x", "y"], {"x": None, "y": None}])
 def test_a_read_may_show_several_writes(asked: Any) -> None:
     writes = [("write", {"x": 1}, {"x": 1}), ("write", {"y": 2}, {"y": 2})]
-    assert verdict(*writes, ("read", asked, {"x": 1, "y": 2})) == "valid"
+    both = ("read", asked, {"x": 1, "y": 2})
+    assert verdict(*writes, both) == ("unknown" if asked is ALL else "valid")
+    assert verdict(*writes, both, model="txn") == "valid"
     assert verdict(*writes, ("read", asked, {"x": None, "y": 2})) == "invalid"
 
 
@@ -37,7 +39,8 @@ def test_a_read_may_ask_for_one_of_several_registers() -> None:
 
 def test_a_map_may_also_be_the_value_of_one_register() -> None:
     operations = [("write", {"x": 1}, None), ("write", {"y": 2}, None), ("read", ALL, {"y": 2})]
-    assert verdict(*operations) == "valid"
+    assert verdict(*operations) == "unknown"
+    assert verdict(*operations, model="register") == "valid"
     assert verdict(*operations, model="txn") == "invalid"
 
 

@@ -27,7 +27,7 @@ class Operation(msgspec.Struct, frozen=True):
     """Converts the operation's result. None if the operation returns nothing."""
 
 
-class Model(msgspec.Struct, frozen=True):
+class DataType(msgspec.Struct, frozen=True):
     """A kind of object, such as a register or a queue."""
 
     name: str
@@ -73,9 +73,9 @@ def data(value: Any) -> Any:
             return text_of(value)
 
 
-def users(name: str) -> Model:
-    """Returns the entry in MODELS for a model that a user has defined (`sunder.Model`)."""
-    return Model(name, f"the model {name}", "linearizability", {}, {"model": name}, key=name)
+def describe_users_model(name: str) -> DataType:
+    """Returns the entry of DATA_TYPES for a model that a user has defined (`sunder.Model`)."""
+    return DataType(name, f"the model {name}", "linearizability", {}, {"model": name}, key=name)
 
 
 def _wrong(what: str, value: Any) -> Malformed:
@@ -123,6 +123,11 @@ def _whole(value: Any) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
         raise _wrong("a counter needs integers", value)
     return value
+
+
+def _count(value: Any) -> int:
+    """A counter that nobody has changed may not exist yet, so nil stands for 0."""
+    return 0 if value is None else _whole(value)
 
 
 def _steps(value: Any) -> list[Any]:
@@ -219,7 +224,7 @@ _ROWS = {**_SET, **_named("write w", _SET["add"])}
 """Blind inserts into a table, and reads of all its rows. Jepsen's workloads `comments` and `causal-reverse` call an insert
 `write`."""
 _COUNTER = {
-    **_named("read r get", Operation("read", result=lambda value: None if value is None else _whole(value))),
+    **_named("read r get", Operation("read", result=_count)),
     **_named("add inc increment incr", Operation("add", lambda value: _whole(1 if value is None else value))),
     **_named("dec decrement decr", Operation("add", lambda value: -_whole(1 if value is None else value))),
 }
@@ -246,32 +251,32 @@ _ORDERED = {"consistency": "ordered-sequential"}
 all operations must explain all answers."""
 _FIFO = {"order": "fifo"}
 
-MODELS: dict[str, Model] = {
+DATA_TYPES: dict[str, DataType] = {
     m.name: m
     for m in (
-        Model("register", "a register", "linearizability", REGISTER, key="register"),
-        Model("cas-register", "a cas-register", "linearizability", CAS_REGISTER, key="register"),
-        Model("kv", "a key-value store", "linearizability", _KV, key="register"),
-        Model("lock", "a lock", "lock", _LOCK),
-        Model("lease", "a lock that may expire", "lock", _LOCK, {"lease": True}),
-        Model("set", "a set with final reads", "set_full", _SET, {"reads": "last", **_OLD}, "set"),
-        Model("set-full", "a set", "set_full", _ROWS, {"reads": "all", **_OLD, **_ORDERED}, "set"),
-        Model("counter", "a counter", "counter", _COUNTER, _ORDERED, "c"),
-        Model("pn-counter", "a counter with final reads", "counter", _COUNTER, _FINAL, "c"),
-        Model("txn", "transactions", "transactions", {"txn": Operation("txn", _steps, _steps)}),
-        Model("bank", "a bank", "bank", _BANK, _ORDERED),
-        Model(
+        DataType("register", "a register", "linearizability", REGISTER, key="register"),
+        DataType("cas-register", "a cas-register", "linearizability", CAS_REGISTER, key="register"),
+        DataType("kv", "a key-value store", "linearizability", _KV, key="register"),
+        DataType("lock", "a lock", "lock", _LOCK),
+        DataType("lease", "a lock that may expire", "lock", _LOCK, {"lease": True}),
+        DataType("set", "a set with final reads", "set_full", _SET, {"reads": "last", **_OLD}, "set"),
+        DataType("set-full", "a set", "set_full", _ROWS, {"reads": "all", **_OLD, **_ORDERED}, "set"),
+        DataType("counter", "a counter", "counter", _COUNTER, _ORDERED, "c"),
+        DataType("pn-counter", "a counter with final reads", "counter", _COUNTER, _FINAL, "c"),
+        DataType("txn", "transactions", "transactions", {"txn": Operation("txn", _steps, _steps)}),
+        DataType("bank", "a bank", "bank", _BANK, _ORDERED),
+        DataType(
             "bank-overdraft",
             "a bank that allows negative balances",
             "bank",
             _BANK,
             {"negative": True, **_ORDERED},
         ),
-        Model("queue", "a queue", "queue", _QUEUE, key="queue"),
-        Model("fifo-queue", "a queue that keeps the order of messages", "queue", _QUEUE, _FIFO, "queue"),
-        Model("log", "a partitioned log", "partitioned_log", _LOG),
-        Model("write-skew", "pairs of rows that must not both exist", "write_skew", _PAIRS),
-        Model("unique-ids", "a generator of unique ids", "unique_ids", _IDS),
-        Model("g-counter", "a grow-only counter with final reads", "counter", _COUNTER, _FINAL, "c"),
+        DataType("queue", "a queue", "queue", _QUEUE, key="queue"),
+        DataType("fifo-queue", "a queue that keeps the order of messages", "queue", _QUEUE, _FIFO, "queue"),
+        DataType("log", "a partitioned log", "partitioned_log", _LOG),
+        DataType("write-skew", "pairs of rows that must not both exist", "write_skew", _PAIRS),
+        DataType("unique-ids", "a generator of unique ids", "unique_ids", _IDS),
+        DataType("g-counter", "a grow-only counter with final reads", "counter", _COUNTER, _FINAL, "c"),
     )
 }

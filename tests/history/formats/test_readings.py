@@ -1,0 +1,152 @@
+"""A history from another tool is judged in the one reading that fits. If several fit, an option decides."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import printed, refused
+
+import sunder
+from sunder.harness.machine import exits
+
+Call = tuple[str, Any, Any]
+
+
+def events(*calls: Call) -> list[dict[str, Any]]:
+    """Returns the events of calls that follow each other. Each call is (f, request, answer)."""
+    return [
+        {"process": 0, "type": kind, "f": f, "value": value}
+        for f, asked, answer in calls
+        for kind, value in (("invoke", asked), ("ok", answer))
+    ]
+
+
+def write(value: Any) -> Call:
+    return "write", value, value
+
+
+def add(amount: int) -> Call:
+    return "add", amount, amount
+
+
+def read(answer: Any, asked: Any = None) -> Call:
+    return "read", asked, answer
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "asked"),
+    [
+        ("key", "value", {"key": "a"}),
+        ("k", "v", {"k": "a", "v": None}),
+        ("account", "balance", {"account": "a"}),
+        ("key", "val", None),
+    ],
+)
+def test_a_map_may_name_the_key_and_the_value(key: str, value: str, asked: Any) -> None:
+    writes = [write({key: name, value: number}) for name, number in (("a", 1), ("a", 2), ("b", 3))]
+    assert sunder.check(events(*writes, read({key: "a", value: 2}, asked))).verdict == "valid"
+    assert "Stale read: get of a" in sunder.check(events(*writes, read({key: "a", value: 1}, asked))).message
+
+
+@pytest.mark.parametrize("change", [{"old": 1, "new": 2}, {"value": [1, 2]}, {"expected": 1, "value": 2}])
+def test_a_cas_may_name_its_key_in_a_map(change: dict[str, Any]) -> None:
+    cas = {"key": 7, **change}
+    calls = [write({"key": 7, "value": 1}), ("cas", cas, cas)]
+    assert [sunder.check(events(*calls, read(n, {"key": 7}))).verdict for n in (2, 1)] == ["valid", "invalid"]
+
+
+def test_maps_whose_value_is_unclear_accuse_nobody() -> None:
+    rows = [{"table": name, "colour": n, "size": n} for name, n in (("a", 1), ("b", 2))]
+    result = sunder.check(events(*map(write, rows), read(rows[0], {"table": "a"})))
+    assert result.verdict == "unknown"
+
+
+def test_a_counter_that_was_read_as_zero_began_with_zero() -> None:
+    message = sunder.check(events(read(0), add(3), add(2), read(7), read(7))).message
+    assert "too high: read of counter c (event 6) returned 7, but all adds" in message
+
+
+def test_no_initial_value_is_invented_to_explain_late_reads() -> None:
+    counter = events(add(1), read(101), read(101))
+    assert "use --initial" in sunder.check(counter).message
+    assert [sunder.check(counter, initial=n).verdict for n in (100, 0)] == ["valid", "invalid"]
+    register = events(write(1), read(99), read(99))
+    assert "shows 99 although no client had written it" in sunder.check(register).message
+
+
+def test_nil_from_a_counter_is_zero() -> None:
+    assert sunder.check(events(read(None), add(3), read(3))).verdict == "valid"
+    lost = events(add(3), read(3), read(None))
+    assert "too low" in sunder.check(lost).message
+    assert sunder.check(lost, nil_reads="failed").verdict == "valid"
+
+
+@pytest.mark.parametrize(("last", "code"), [([6, 14], exits.VALID), ([10, 14], exits.INVALID)])
+def test_one_option_says_what_operations_mean(tmp_path: Path, last: list[int], code: int) -> None:
+    transfer = {"from": 0, "to": 1, "amount": 4}
+    calls = [
+        ("init", None, None),
+        ("sum", None, [10, 10]),
+        ("transfer", transfer, transfer),
+        ("sum", None, last),
+    ]
+    file = tmp_path / "history.json"
+    file.write_text(json.dumps(events(*calls)))
+    assert "`--operations init=NAME,sum=NAME`" in " ".join(
+        printed(["check", str(file)], exits.UNKNOWN).out.split()
+    )
+    printed(["check", "--operations", "sum=read,:init=ignore", str(file)], code)
+    result = sunder.check(events(*calls), operations={"sum": "read", "init": "ignore"})
+    assert "the operation :init" in result.checks[0].not_judged
+    assert "unknown operation 'raed'" in refused(["check", "--operations", "sum=raed", str(file)])
+    assert "takes pairs" in refused(["check", "--operations", "sum", str(file)])
+
+
+def lines(last: int) -> list[str]:
+    """Returns events as Jepsen prints them. The failed cas had no effect, so the register still holds 1."""
+    return [
+        "0\t:invoke\t:write\t[0 1]",
+        "0\t:ok\t:write\t[0 1]",
+        "1\t:invoke\t:read\t[0 nil]",
+        '1\t:fail\t:read\t[0 nil]\t[:retry no leader: reply {\n  from: "n1"\n}\n]',
+        ":nemesis\t:info\t:start\t{n1 stopped\nwith status 1}",
+        "1\t:invoke\t:cas\t[0 [1 2]]",
+        "1\t:fail\t:cas\t[0 [1 2]]\t:precondition",
+        "0\t:invoke\t:read\t[0 nil]",
+        f"0\t:ok\t:read\t[0 {last}]",
+    ]
+
+
+@pytest.mark.parametrize(("last", "code"), [(1, exits.VALID), (2, exits.INVALID)])
+@pytest.mark.parametrize("name", ["history.txt", "jepsen.log"])
+def test_a_compressed_store_of_current_jepsen_is_judged(
+    tmp_path: Path, name: str, last: int, code: int
+) -> None:
+    text = "".join(f"{line}\n" for line in lines(last))
+    if name == "jepsen.log":
+        setup = "2026-03-02 10:00:00,000{GMT}\tINFO\t[jepsen test runner] jepsen.db: Setting up\n" * 1000
+        prefix = "2026-03-02 10:00:01,000{GMT}\tINFO\t[jepsen worker 0] jepsen.print: "
+        text = setup + "".join(f"{prefix}{line}\n" for line in lines(last))
+    run = tmp_path / "store" / "test" / "1"
+    run.mkdir(parents=True)
+    (run / f"{name}.gz").write_bytes(gzip.compress(text.encode()))
+    (run / "results.edn").write_text("{:valid? true :last-op {:process 0 :type :ok :f :read :value 1}}\n")
+    (run.parent / "README.md").write_text("# Results\n\nEach operation has a :type.\n")
+    for path in (run, tmp_path / "store"):
+        out, err = printed(["check", "--json", str(path)], code)
+        assert (len(out.splitlines()), "sunder:" in err) == (1, False)
+
+
+def test_a_compressed_history_of_sunder_is_judged(tmp_path: Path) -> None:
+    header = {"format": "sunder-history", "version": 1, "guarantees": {"linearizability": True}}
+    ops = [
+        {**each, "key": "x", "index": i}
+        for i, each in enumerate(events(("put", 1, None), ("get", None, [2])))
+    ]
+    file = tmp_path / "history.jsonl.gz"
+    file.write_bytes(gzip.compress("".join(f"{json.dumps(each)}\n" for each in (header, *ops)).encode()))
+    assert "Phantom value" in sunder.check(file).message
