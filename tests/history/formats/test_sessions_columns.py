@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from sunder.history.compiled import NoColumns
 from sunder.history.formats import catalog, sessions_columns
-from sunder.history.formats.meaning import understood
+from sunder.history.formats.meaning import interpret
 from sunder.history.formats.tools import sessions
 from sunder.history.steps import Transactions, read_transactions
 
@@ -45,7 +45,7 @@ def test_both_readers_give_the_same_events_and_steps() -> None:
     compared = 0
     for seed in range(200):
         body = written(seed)
-        plain = understood(sessions.plume(body), PLUME).history
+        plain = interpret(sessions.plume(body), PLUME).history
         if not plain.events:
             continue  # transactions that only describe the initial state are left out
         compared += 1
