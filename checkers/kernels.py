@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from sunder.history.columns import Int32, Int64
-from sunder.history.compiled import inlined, kernel, leaf
+from sunder.history.compiled import inlined, kernel
 
 
 class Ids(NamedTuple):
@@ -41,7 +41,7 @@ def id_table(key: Int32, id: Int64) -> tuple[Ids, Int64]:
     return table, first
 
 
-@leaf
+@kernel
 def _fill(table: Ids, first: Int64) -> bool:
     """Fills the table. Returns False if two keys have the same id and the table is direct, because it then has no room
     for both."""

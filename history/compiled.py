@@ -2,13 +2,14 @@
 
 Loading numba takes most of a second and compiling the kernels takes half a minute. So import modules with kernels
 only for large histories (see `worthwhile`).
+
+Only numba's public interface is used, because users may have any release of it.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import cache
@@ -24,7 +25,7 @@ class NoColumns(Exception):
 
 
 KERNEL_EVENTS_MIN = 20_000
-"""The minimum number of events for which compiled kernels are used. Loading numba and the kernels takes 0.7 s, so smaller
+"""The minimum number of events for which compiled kernels are used. Loading numba and the kernels takes about a second, so smaller
 histories are judged in ordinary Python."""
 
 EVENT_BYTES = 200
@@ -56,6 +57,9 @@ TRANSACTION_EVENTS = 3
 
 _TRANSACTION = re.compile(rb'"f"\s*:\s*":?txn"|:f\s+:txn')
 
+CACHE_BYTES = 8 << 20
+"""The room that the cache needs. The kernels for transactions and registers take 3 MB."""
+
 _HEAD_BYTES = 4096
 
 _SAMPLE_BYTES = 1024 * 1024
@@ -85,7 +89,7 @@ def worthwhile_for(text: bytes | mmap, begin: int = 0) -> bool:
 def cached() -> bool:
     """Whether the cache has any kernel. This is the case if a large history was judged on this machine before."""
     folder = _cache_directory()
-    return folder is not None and any(folder.glob("*.nbi"))
+    return folder is not None and any(folder.glob("*/*.nbi"))
 
 
 @cache
@@ -120,21 +124,13 @@ def portable(function: F) -> Callable[[bool], F]:
     return lambda fast: compiled() if fast else function
 
 
-def leaf(function: F) -> F:
-    """Like `kernel`, but only for functions that create no arrays.
-
-    Numba then omits the reference counting, which makes short functions much faster.
-    """
-    return kernel(function, _nrt=False)
-
-
 def inlined(function: F) -> F:
-    """Like `leaf`, but each caller gets its own copy of the machine code.
+    """Like `kernel`, but each caller gets its own copy of the machine code.
 
     Use it for functions that take tuples of arrays, if they are short or have only one caller. Without a copy, passing
     the tuples may take longer than the function itself.
     """
-    return kernel(function, _nrt=False, forceinline=True)
+    return kernel(function, forceinline=True)
 
 
 def kernel(function: F, **options: Any) -> F:
@@ -142,55 +138,7 @@ def kernel(function: F, **options: Any) -> F:
 
     Kernels only work on numbers and numpy arrays. They may call other kernels, but no Python functions.
     """
-    folder = _cache_directory()
-    dispatcher = _numba().njit(cache=folder is not None, **options)(function)
-    _unify_integers(dispatcher)
-    if folder is not None:
-        _cache_by_content(dispatcher, function, folder)
-    return cast("F", dispatcher)
-
-
-def _cache_by_content(dispatcher: Any, function: Callable[..., Any], folder: Path) -> None:
-    """Lets numba find its cached machine code after sunder has moved to another folder. Reports code that cannot be cached."""
-    cached = dispatcher._cache
-    # Kernels of sunder are cached in this folder. This is safe, because the folder's name contains a hash of their code.
-    if function.__module__.startswith("sunder."):
-        name = f"{function.__module__}.{function.__qualname__}.{sys.implementation.cache_tag}"
-        cached._cache_file = type(cached._cache_file)(str(folder), name, None)
-
-    def load_overload(signature: Any, target: Any) -> Any:
-        # numba itself would also load its compiler, which takes 0.35 s. Code from the cache needs only the runtime.
-        _numba().core.runtime.rtsys.initialize(target)
-        return cached._load_overload(signature, target)
-
-    cached.load_overload = load_overload
-    save = cached.save_overload
-
-    def save_overload(signature: Any, code: Any) -> None:
-        try:
-            save(signature, code)
-        except OSError as problem:
-            _report_once(f"{UNCACHED} ({problem.strerror or problem})")
-
-    cached.save_overload = save_overload
-
-
-def _unify_integers(dispatcher: Any) -> None:
-    """Makes numba compile a kernel only once, instead of once for each type of integer.
-
-    If other kernels pass smaller integers to this kernel, these integers are converted to int64.
-    """
-    types = _numba().types
-    get_call_template = dispatcher.get_call_template
-
-    def wide(of: Any) -> Any:
-        of = types.unliteral(of)
-        return types.int64 if of in (types.int8, types.int16, types.int32) else of
-
-    def get_wide_template(args: Any, kws: Any) -> Any:
-        return get_call_template(tuple(wide(of) for of in args), {name: wide(of) for name, of in kws.items()})
-
-    dispatcher.get_call_template = get_wide_template
+    return cast("F", _numba().njit(cache=_cache_directory() is not None, **options)(function))
 
 
 report: Callable[[str], None] | None = None
@@ -229,29 +177,32 @@ def _numba() -> Any:
 def _cache_directory() -> Path | None:
     """Returns the folder for the machine code of the current kernels, or None if it is not writable.
 
-    The folder's name contains a hash of all kernels. numba itself would only notice changes to the file
-    of the called kernel.
+    The folder's name contains a hash of all kernels, because numba itself would only notice changes to the file of the
+    called kernel. The hash includes their location, because numba does not find its cache after they have moved.
     """
     import hashlib  # noqa: PLC0415  small histories do not need it
 
     top = Path(__file__).resolve().parents[1]
-    code = hashlib.blake2b(digest_size=8)
+    code = hashlib.blake2b(os.fsencode(top), digest_size=8)
     for file in sorted(file for pattern in KERNEL_SOURCES for file in top.glob(pattern)):
         code.update(file.name.encode() + file.read_bytes())
     home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     given = os.environ.get("NUMBA_CACHE_DIR")
-    return prepared(Path(given) if given else Path(home) / "sunder", f"kernels-{code.hexdigest()}")
+    return prepare_folder(Path(given) if given else Path(home) / "sunder", f"kernels-{code.hexdigest()}")
 
 
-def prepared(parent: Path, name: str) -> Path | None:
-    """Creates the folder `name` in `parent`. Returns None if the folder is not writable."""
+def prepare_folder(parent: Path, name: str) -> Path | None:
+    """Creates the folder `name` in `parent`. Returns None if it is not writable or has no room for the machine code.
+
+    numba would raise an error in the middle of a checker if it could not save a kernel.
+    """
     import tempfile  # noqa: PLC0415  small histories do not need it
 
     folder = parent / name
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(dir=folder):
-            pass
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(bytes(CACHE_BYTES))
     except OSError as problem:
         _report_once(
             f"cannot write to {folder} ({problem.strerror}): {UNCACHED}; set NUMBA_CACHE_DIR to another folder"

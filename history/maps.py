@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from sunder.history.columns import INFO, INVOKE, NOTHING, Int8, Int32, Int64, Uint8
-from sunder.history.compiled import inlined, leaf
+from sunder.history.compiled import inlined, kernel
 from sunder.history.stored import ARRAY, EDN, LINES
 from sunder.history.tokens import REJECTED, Names, enter, hash_of, integer, starts_with, word
 
@@ -59,7 +59,7 @@ _TYPES = (word("ok"), word("fail"), word("info"), word("invoke"))
 _NEMESIS, _NIL, _NULL = word("nemesis"), word("nil"), word("null")
 
 
-@leaf
+@kernel
 def equals(text: Uint8, begin: int, end: int, other: Uint8) -> bool:
     return end - begin == len(other) and starts_with(text, begin, other)
 
@@ -73,7 +73,7 @@ def which(text: Uint8, begin: int, end: int, names: tuple[Uint8, ...]) -> int:
     return -1
 
 
-@leaf
+@kernel
 def skip_space(text: Uint8, at: int, syntax: int) -> int:
     """Skips white space, which includes commas in EDN. Stops at the end of a line if each line is an object."""
     while True:
@@ -84,7 +84,7 @@ def skip_space(text: Uint8, at: int, syntax: int) -> int:
             return at
 
 
-@leaf
+@kernel
 def next_item(text: Uint8, at: int, syntax: int) -> int:
     """Returns the start of the next item in a list or map, or the position of the closing bracket."""
     at = skip_space(text, at, syntax)
@@ -97,7 +97,7 @@ def next_item(text: Uint8, at: int, syntax: int) -> int:
     return at
 
 
-@leaf
+@kernel
 def name_end(text: Uint8, at: int, syntax: int) -> int:
     """Returns the end of a name, which is a keyword in EDN and a string in JSON. The name itself begins at `at + 1`."""
     if syntax == EDN:
@@ -117,14 +117,14 @@ def name_end(text: Uint8, at: int, syntax: int) -> int:
     return end
 
 
-@leaf
+@kernel
 def number_end(text: Uint8, at: int) -> tuple[int, int]:
     """Reads an integer. Returns (position, number)."""
     after, value = integer(text, at)
     return (after, value) if after > 0 and _ENDS[text[after]] else (REJECTED, 0)
 
 
-@leaf
+@kernel
 def nil_end(text: Uint8, at: int, syntax: int) -> int:
     """Returns the position after nil or null. Rejects anything else."""
     size = 3 if syntax == EDN else 4
@@ -132,7 +132,7 @@ def nil_end(text: Uint8, at: int, syntax: int) -> int:
     return at + size if found and _ENDS[text[at + size]] else REJECTED
 
 
-@leaf
+@kernel
 def _string_end(text: Uint8, at: int) -> int:
     at += 1
     while text[at] != _QUOTE:
@@ -144,7 +144,7 @@ def _string_end(text: Uint8, at: int) -> int:
     return at + 1
 
 
-@leaf
+@kernel
 def skip_value(text: Uint8, at: int, syntax: int) -> int:
     """Returns the position after a value of any type."""
     open_brackets = 1  # a stack with two bits for each bracket
@@ -189,7 +189,7 @@ def skip_value(text: Uint8, at: int, syntax: int) -> int:
             return at
 
 
-@leaf
+@kernel
 def field(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
     """Reads the key of a map's entry. Returns (end of the key, start of the value)."""
     end = name_end(text, at, syntax)
@@ -201,7 +201,7 @@ def field(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
     return (end, skip_space(text, at + 1, syntax)) if text[at] == _COLON else (REJECTED, REJECTED)
 
 
-@leaf
+@kernel
 def value_of(text: Uint8, at: Any, syntax: int) -> int:
     """Returns the start of an event's value. The event's map begins at `at`."""
     while text[at] != _BRACE:
@@ -278,7 +278,7 @@ def _read_event(text: Uint8, at: int, syntax: int, events: Events, row: int, fs:
     return at + 1 if seen & 7 == 7 else REJECTED
 
 
-@leaf
+@kernel
 def read_events(
     text: Uint8, at: int, syntax: int, events: Events, count: int, stop: int, fs: Names
 ) -> tuple[int, int]:
@@ -305,7 +305,7 @@ def read_events(
     return count, at
 
 
-@leaf
+@kernel
 def pair(events: Events, open_of: Int64, partner: Int64) -> bool:
     """Pairs the events of each operation. Returns False if a client's events are out of order.
 
@@ -331,7 +331,7 @@ def pair(events: Events, open_of: Int64, partner: Int64) -> bool:
     return True
 
 
-@leaf
+@kernel
 def key_end(text: Uint8, at: int, syntax: int) -> int:
     """Returns the position where a key ends. The key is an integer, a string or a keyword."""
     if text[at] == _QUOTE:
@@ -340,7 +340,7 @@ def key_end(text: Uint8, at: int, syntax: int) -> int:
     return name_end(text, at, syntax) if text[at] == _COLON else number_end(text, at)[0]
 
 
-@leaf
+@kernel
 def scalar(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
     """Reads an integer or nil. Returns (position, number). The number is NOTHING for nil."""
     after = nil_end(text, at, syntax)
@@ -357,7 +357,7 @@ class Values(NamedTuple):
     """The second number if the value is a pair, and otherwise NOTHING. If the value is nil, `first` is NOTHING too."""
 
 
-@leaf
+@kernel
 def read_values(
     text: Uint8, syntax: int, begins: Int64, keyed: bool, first: int, stop: int, values: Values, keys: Names
 ) -> bool:

@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 
 from sunder.history.columns import NOTHING, OK, TXN, Int8, Int32, Int64, Uint8
-from sunder.history.compiled import NoColumns, leaf
+from sunder.history.compiled import NoColumns, kernel
 from sunder.history.history import History
 from sunder.history.maps import (
     CLOSE,
@@ -81,7 +81,7 @@ StepTables = tuple[Steps, Int64, Names, Lists]
 """What `read_steps` fills: the steps, the array `state`, the names of all keys, and the longest lists."""
 
 
-@leaf
+@kernel
 def _elements(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
     """Reads numbers up to the closing bracket. Returns (position of the bracket, number of elements)."""
     count = 0
@@ -99,7 +99,7 @@ def _elements(text: Uint8, at: int, syntax: int) -> tuple[int, int]:
     return at, count
 
 
-@leaf
+@kernel
 def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[int, int]:
     """Reads a list. Returns (position after it, number of elements)."""
     begin = at + 1
@@ -133,7 +133,7 @@ def _list(text: Uint8, at: int, syntax: int, lists: Lists, key: int) -> tuple[in
     return end + 1 if end > 0 else REJECTED, count
 
 
-@leaf
+@kernel
 def read_steps(
     text: Uint8, syntax: int, begins: Int64, answered: Any, first: int, stop: int, tables: StepTables
 ) -> int:

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple, TypeVar
 import numpy as np
 
 from sunder.history.columns import NEVER, Int32, Int64, Uint8
-from sunder.history.compiled import leaf
+from sunder.history.compiled import kernel
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ def word(text: str) -> Uint8:
     return np.frombuffer(text.encode(), np.uint8)
 
 
-@leaf
+@kernel
 def hash_of(text: Uint8, begin: int, end: int) -> int:
     hash = _HASH
     for i in range(begin, end):
@@ -44,7 +44,7 @@ def hash_of(text: Uint8, begin: int, end: int) -> int:
     return hash
 
 
-@leaf
+@kernel
 def starts_with(text: Uint8, at: int, word: Uint8) -> bool:
     # Stops at the first difference, so it never reads beyond the end of a line.
     for i in range(len(word)):  # noqa: SIM110  numba cannot compile generators
@@ -53,7 +53,7 @@ def starts_with(text: Uint8, at: int, word: Uint8) -> bool:
     return True
 
 
-@leaf
+@kernel
 def integer(text: Uint8, at: int) -> tuple[int, int]:
     """Parses an integer. Returns (position, number). Rejects numbers that are not between NOTHING and NEVER."""
     begin = at
@@ -75,7 +75,7 @@ def integer(text: Uint8, at: int) -> tuple[int, int]:
     return at, -number if negative else number
 
 
-@leaf
+@kernel
 def enter(names: Names, text: Uint8, begin: int, end: int, hash: int) -> int:
     """Returns the number of a token. Adds the token if it is new. The table must have enough space."""
     mask = len(names.slots) - 1
@@ -104,7 +104,7 @@ def enter(names: Names, text: Uint8, begin: int, end: int, hash: int) -> int:
     return new
 
 
-@leaf
+@kernel
 def _rehash(slots: Int32, hashes: Int64, count: int) -> None:
     """Enters all tokens into an empty table."""
     mask = len(slots) - 1

@@ -15,7 +15,7 @@ from sunder.checkers.kernels import by_key
 from sunder.checkers.transactions.constraints import Uses
 from sunder.checkers.transactions.precedence import components
 from sunder.history.columns import FAIL, FINAL, NEVER, NOTHING, OK, Int8, Int32, Int64, Uint8
-from sunder.history.compiled import kernel, leaf
+from sunder.history.compiled import kernel
 from sunder.history.history import History
 from sunder.history.maps import CLOSE, next_item, number_end
 from sunder.history.steps import APPEND, READ, Steps, Transactions
@@ -48,7 +48,7 @@ class Versions(NamedTuple):
     """Whether the same transaction wrote the key again later."""
 
 
-@leaf
+@kernel
 def _slot(table: Int32, values: Int64, value: Any) -> int:
     """Returns the slot in the hash table for the write of this value. The slot is free if the table has no such write."""
     mask = len(table) - 1
@@ -58,7 +58,7 @@ def _slot(table: Int32, values: Int64, value: Any) -> int:
     return at
 
 
-@leaf
+@kernel
 def _enter_writes(steps: Steps, mine: Int64, versions: Versions, table: Int32, first: int) -> bool:
     """Enters the writes of a key into an empty hash table. Returns False if a value was written
     twice, or equals the initial value `first`."""
@@ -76,7 +76,7 @@ def _enter_writes(steps: Steps, mine: Int64, versions: Versions, table: Int32, f
     return True
 
 
-@leaf
+@kernel
 def _order_list(
     text: Uint8,
     syntax: int,
@@ -106,7 +106,7 @@ def _order_list(
     return True
 
 
-@leaf
+@kernel
 def _find_sources(
     steps: Steps,
     kind: Int8,
@@ -157,7 +157,7 @@ def _find_sources(
     return right
 
 
-@leaf
+@kernel
 def _agree(steps: Steps, mine: Int64, lists: bool, versions: Versions) -> bool:
     """Checks all steps on one key. `mine` lists these steps. Returns False in these cases:
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import subprocess
 import sys
@@ -17,11 +18,11 @@ KERNELS = """
 import sys
 import numpy as np
 from sunder.history import compiled
-from sunder.history.compiled import kernel, leaf
+from sunder.history.compiled import kernel
 
 compiled.report = print
 
-@leaf
+@kernel
 def inner(number, of):
     return number + of[0]
 
@@ -29,7 +30,7 @@ def inner(number, of):
 def outer(of, narrow):
     return inner(0, of) + inner(8, of) + inner(len(of), of) + inner(narrow[0], of)
 
-print(outer(np.ones(3, np.int64), np.ones(3, np.int32)), len(inner.signatures))
+print(outer(np.ones(3, np.int64), np.ones(3, np.int32)))
 """
 
 
@@ -56,16 +57,16 @@ def test_without_a_writable_folder_code_is_not_cached(
     (tmp_path / "file").write_text("")
     heard: list[str] = []
     monkeypatch.setattr(compiled, "report", heard.append)
-    assert compiled.prepared(tmp_path / "file", NEW) is None
+    assert compiled.prepare_folder(tmp_path / "file", NEW) is None
     assert len(heard) == 1 and compiled.UNCACHED in heard[0]
 
 
 @pytest.mark.slow
 def test_kernels_work_on_a_full_disk(tmp_path: Path) -> None:
     limit = "import resource\nresource.setrlimit(resource.RLIMIT_FSIZE, (2_000, 2_000))\n"
-    compiling, unkept, result = run(tmp_path, limit, XDG_CACHE_HOME=str(tmp_path / "cache"))
+    unkept, compiling, result = run(tmp_path, limit, XDG_CACHE_HOME=str(tmp_path / "cache"))
     assert compiling == compiled.COMPILING
-    assert unkept == f"{compiled.UNCACHED} (File too large)"
+    assert f"(File too large): {compiled.UNCACHED}" in unkept
     assert result == run(tmp_path, XDG_CACHE_HOME=str(tmp_path / "other"))[-1]
 
 
@@ -90,7 +91,8 @@ def test_the_cache_counts_as_filled_when_it_has_a_kernel(
 ) -> None:
     monkeypatch.setattr(compiled, "_cache_directory", lambda: tmp_path)
     assert not compiled.cached()
-    (tmp_path / "sunder.checkers.kernels.by_key.by_key.cpython-311.nbi").write_bytes(b"")
+    (tmp_path / "checkers").mkdir()
+    (tmp_path / "checkers" / "kernels.by_key-40.py311.nbi").write_bytes(b"")
     assert compiled.cached()
 
 
@@ -98,7 +100,24 @@ def test_the_cache_counts_as_filled_when_it_has_a_kernel(
 def test_numba_cache_dir_is_respected(tmp_path: Path) -> None:
     room = tmp_path / "numba"
     first, again = (run(tmp_path, NUMBA_CACHE_DIR=str(room)) for _ in range(2))
-    # A literal, a length and an int32 are passed as the same type, so `inner` was compiled once.
-    assert first == [compiled.COMPILING, "16 1"]
-    assert again == ["16 0"]  # loaded from the cache: nothing is compiled
+    assert first == [compiled.COMPILING, "16"]
+    assert again == ["16"]  # loaded from the cache: nothing is compiled
     assert [folder.name.rpartition("-")[0] for folder in room.iterdir()] == ["kernels"]
+
+
+def test_only_the_public_interface_of_numba_is_used() -> None:
+    """Users may have any release of numba. One module talks to it, and names nothing private."""
+    top = Path(compiled.__file__).resolve().parents[1]
+    files = [file for part in ("history", "checkers", "harness") for file in (top / part).rglob("*.py")]
+    imports = {
+        (file.name, line.partition("#")[0].strip())
+        for file in files
+        for line in file.read_text().splitlines()
+        if line.strip().startswith(("import numba", "from numba"))
+    }
+    documented = ("import numba", "import numba as _", "from numba.core import event")
+    assert imports == {("compiled.py", each) for each in documented}
+    nodes = list(ast.walk(ast.parse(Path(compiled.__file__).read_text())))
+    names = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
+    names += [node.arg or "" for node in nodes if isinstance(node, ast.keyword)]
+    assert [name for name in names if name == "core" or (name[:1] == "_" and name[:2] != "__")] == []
