@@ -2,15 +2,15 @@
 # It takes one to two hours on two cores. With more cores, increase the number of new seeds.
 
 name: nightly
-budget: 5h                  # end after this time; `--resume` runs the remaining cells
+budget: 5h                  # end after this time; `--resume` runs the remaining jobs
 notify: change              # send a summary to SUNDER_WEBHOOK only if the results have changed
 
 parts:
-  # The unchanged store under every standard combination. Each night uses new seeds.
-  - combinations: standard
+  # The unchanged store under every standard preset. Each night uses new seeds.
+  - presets: standard
     seeds: 500 new
 
-  # Quorums and numbers of nodes that the standard combinations do not cover.
+  # Quorums and numbers of nodes that the standard presets do not cover.
   - workloads: [register, set]
     nemeses: [[partition, kill, pause], [network, partition]]
     settings:
@@ -20,12 +20,12 @@ parts:
     defaults: {time: 10s, nemesis_interval: 2s, rate: 50}
     seeds: 50 new
 
-  # Planted bugs test the tests. If no seed finds one of them, the night is red, because its valid cells then prove little.
+  # Planted bugs test the tests. If no seed finds one of them, the night is red, because its valid jobs then prove little.
   # At least three of four seeds find each of these bugs.
   - mutants: [hint-pop-first, no-dots, w-one-short, merkle-keys-only, rebuild-from-memory, serve-before-transfer]
     seeds: 8 new
 
-  # Real nodes in containers. These cells run one at a time, while the simulator uses the other cores.
+  # Real nodes in containers. These jobs run one at a time, while the simulator uses the other cores.
   # They are skipped if no Docker engine answers.
   - workloads: [register, set]
     nemeses: [[partition, kill, pause]]

@@ -1,5 +1,5 @@
 # The campaign that tests a pull request: `sunder campaign pull-request.yaml --since origin/main --budget 5m` (docs/guides/nightly.md).
 
 parts:
-  - combinations: standard
+  - presets: standard
     seeds: 2

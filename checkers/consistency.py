@@ -1,6 +1,6 @@
 """Checks that one order of all operations on an object explains every answer.
 
-How the order must agree with time depends on the consistency level that the system promises:
+How the order must agree with time depends on the consistency level that the system guarantees:
 
 | level | the order must agree with |
 |---|---|
@@ -43,7 +43,7 @@ class Judgement(NamedTuple):
     not_judged: str = ""
     """What was not judged, or "" if everything was."""
     gave_up: bool = False
-    """Whether the search ended before it had judged the promised level."""
+    """Whether the search ended before it had judged the guaranteed level."""
 
 
 def not_judged_unless_linearizable(what: str) -> str:

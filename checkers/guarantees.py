@@ -199,7 +199,7 @@ class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The maximum time without service after a fault."""
 
 
-TERMS: dict[str, Any] = {
+GUARANTEE_TYPES: dict[str, Any] = {
     "lost_writes": bool | Losses,
     "siblings": bool,
     "resurrection": bool,
@@ -251,7 +251,7 @@ def also_read(checkers: Iterable[str]) -> set[str]:
 def usual_guarantee(checker: str) -> Any:
     """Returns what a checker judges if the user names it, although the database declares no such guarantee.
 
-    Returns None if the guarantee needs terms that only the user knows, such as a limit.
+    Returns None if the guarantee needs parameters that only the user knows, such as a limit.
     """
     return {"outages": None, "properties": None}.get(checker, True)
 
@@ -265,10 +265,10 @@ def malformed_guarantee(history: History, checker: str) -> str:
     """Says what is wrong with the guarantees that the checker reads. Returns "" if all are valid."""
     for name in (checker, *ALSO_READ.get(checker, ())):
         given = history.header.guarantees.get(name)
-        if not given or name not in TERMS:
+        if not given or name not in GUARANTEE_TYPES:
             continue
         try:
-            msgspec.convert(given, TERMS[name])
+            msgspec.convert(given, GUARANTEE_TYPES[name])
         except msgspec.ValidationError as problem:
             message = str(problem).replace("`", "").replace(" - at $", " at ")
             shown = msgspec.json.encode(given).decode()[:60]

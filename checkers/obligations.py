@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health.faults import BACKUP
-from sunder.checkers.registry import OF_EVERY_SYSTEM, PROMISES
+from sunder.checkers.registry import GUARANTEES, OF_EVERY_SYSTEM
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import Header
 
@@ -43,7 +43,7 @@ class Obligation(msgspec.Struct, frozen=True, kw_only=True):
     def claim(self) -> str:
         """What must be true, in words."""
         kind, _, subject = self.name.partition(":")
-        return KINDS[kind][1].format(subject) if kind in KINDS else PROMISES.get(kind, "")
+        return KINDS[kind][1].format(subject) if kind in KINDS else GUARANTEES.get(kind, "")
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,11 +84,11 @@ def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True)
     `checkers` are those that judge the answers of the workload. Each counts if the header declares its guarantee, or if
     it comes from a plugin. `is_run` is False for a history that has only operations, such as one from another tool.
 
-    >>> promised = {"linearizability": True, "crashes": True}
-    >>> obligations(Header(nodes=("n1",), guarantees=promised, families=("kill",)), ["linearizability", "sessions"])
+    >>> guaranteed = {"linearizability": True, "crashes": True}
+    >>> obligations(Header(nodes=("n1",), guarantees=guaranteed, families=("kill",)), ["linearizability", "sessions"])
     ('linearizability', 'node:n1', 'load', 'fault:kill', 'heal:kill')
     """
-    counted = [name for name in checkers if header.guarantees.get(name) or name not in PROMISES]
+    counted = [name for name in checkers if header.guarantees.get(name) or name not in GUARANTEES]
     counted += [name for name in OF_EVERY_SYSTEM if header.guarantees.get(name)]
     found = [each for name in counted for each in proved_by(name, header)]
     return tuple(dict.fromkeys([*found, *["load"] * is_run, *_of_faults(header)]))

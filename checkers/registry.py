@@ -19,7 +19,7 @@ from sunder.history.stored import Shortened
 
 FOLDERS = {
     "registers": "lost_writes resurrection sessions causal sequential linearizability watch lock staleness",
-    "dynamo": "siblings convergence durability promises",
+    "dynamo": "siblings convergence durability invariants",
     "collections": "set_full cart counter queue partitioned_log unique_ids",
     "transactions": "bank write_skew",
     "health": "availability outages logs crashes properties formation preload faults restore",
@@ -44,7 +44,7 @@ class Checkers(UserDict[str, type[Checker]]):
         return self.data[key]
 
 
-WHERE_PROMISED = (
+WHERE_GUARANTEED = (
     "causal",
     "sequential",
     "linearizability",
@@ -56,7 +56,7 @@ WHERE_PROMISED = (
     "lock",
     "write_skew",
     "unique_ids",
-    "promises",
+    "invariants",
 )
 """The expensive checkers. They run only on request, or if the history declares their guarantee."""
 
@@ -74,7 +74,7 @@ OF_EVERY_SYSTEM = (
 """The checkers that apply to every system. All other checkers that run by default assume the rules of the built-in
 store, for example that a put without a context overwrites nothing."""
 
-PROMISES = {
+GUARANTEES = {
     "lost_writes": "every acknowledged write is still there, or was replaced by a later one",
     "siblings": "a read returns several values only if they were written concurrently",
     "resurrection": "deleted and replaced values never come back",
@@ -95,7 +95,7 @@ PROMISES = {
     "lock": "at most one client holds a lock",
     "write_skew": "only one of two conflicting transactions succeeds",
     "unique_ids": "no id is generated twice",
-    "promises": "the store keeps each promise at the moment when it makes it",
+    "invariants": "the invariants inside the store hold at every step",
     "availability": "every key can be read once the faults are over",
     "outages": "clients are served again soon after each fault",
     "staleness": "clients read recent data",
@@ -107,9 +107,9 @@ PROMISES = {
     "faults": "every requested fault has an effect, and ends when it is healed",
     "restore": "a restore brings back the data of the backup",
 }
-"""The promise that each checker tests, in words."""
+"""The guarantee that each checker tests, in words."""
 
-CHECKERS = Checkers(dict.fromkeys(PROMISES, Checker))
+CHECKERS = Checkers(dict.fromkeys(GUARANTEES, Checker))
 """All checkers by name, as in `sunder check --checkers NAME`."""
 
 UNANSWERED = "no operation of a client succeeded, so nothing was tested"
@@ -139,11 +139,11 @@ def check_all(
             # Read all operations here, so that a damaged history raises Malformed before any checker runs. If kernels
             # have read the history, this is unnecessary, because they accept only intact files.
             _ = history.operations
-        terms = history.header.guarantees.get("linearizability")
-        has_model = isinstance(terms, dict) and bool(cast("dict[str, Any]", terms).get("model"))
+        parameters = history.header.guarantees.get("linearizability")
+        has_model = isinstance(parameters, dict) and bool(cast("dict[str, Any]", parameters).get("model"))
         modelled = {"linearizability"} if has_model else set[str]()
         # Checkers of plugins may accept any values.
-        built_in = PROMISES.keys() & wanted
+        built_in = GUARANTEES.keys() & wanted
         shape.check_shape(history, any_values=built_in <= {*OF_EVERY_SYSTEM, *modelled})
     found: dict[str, Verdict] = {}
     *earlier, latest = timelines(history)
@@ -172,7 +172,7 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""
         name = verdict.checker
-        of_clients = name in PROMISES and name not in (*OF_EVERY_SYSTEM, "convergence", "promises")
+        of_clients = name in GUARANTEES and name not in (*OF_EVERY_SYSTEM, "convergence", "invariants")
         found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
         return partial(_judge_part, name) if found else None
 

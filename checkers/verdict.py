@@ -21,7 +21,7 @@ class Valid(StrEnum):
 
     VALID = "valid"
     INVALID = "invalid"
-    """A promise was broken."""
+    """A guarantee was broken."""
     UNKNOWN = "unknown"
     """The history proves nothing."""
     HARNESS_ERROR = "harness-error"
@@ -176,7 +176,7 @@ class Checker(Protocol):
         ...
 
 
-def promised(history: History, checker: str) -> bool:
+def is_guaranteed(history: History, checker: str) -> bool:
     """Whether the header declares the guarantee that this checker judges."""
     return bool(history.header.guarantees.get(checker))
 
@@ -336,7 +336,7 @@ def conclude(
     return Verdict(
         checker=name,
         valid=valid,
-        judged=promised(history, name) if judged is None else judged,
+        judged=is_guaranteed(history, name) if judged is None else judged,
         reason=reason,
         anomalies=described,
         more=more,

@@ -113,7 +113,7 @@ class History:
 
     def __init__(self, header: Header, events: Iterable[Op], *, torn: str = "") -> None:
         self.header = header
-        """The settings of the run, and what the system promises."""
+        """The settings of the run, and what the system guarantees."""
         self.torn = torn
         """Describes the incomplete last line that was dropped. It is "" if the last line was complete."""
         self.events: Sequence[Op] = tuple(

@@ -19,9 +19,9 @@ import msgspec
 
 from sunder.store import expiry, versions
 from sunder.store.coordinator import Quorum, QuorumFailed
+from sunder.store.invariants import Acknowledged, Answered, Failed
 from sunder.store.membership import NotNow
 from sunder.store.messages import Request
-from sunder.store.promises import Acknowledged, Answered, Failed
 from sunder.store.ring import token
 from sunder.store.versions import BadContext, Entry, Record
 
@@ -308,7 +308,7 @@ class Api:
             forwarded = True  # don't measure the response time of invalid requests
             raise
         except QuorumFailed:
-            self._node.runtime.promised(Failed(key, request))
+            self._node.runtime.check_invariant(Failed(key, request))
             raise
         finally:
             if not forwarded:
@@ -345,7 +345,7 @@ class Api:
         coordinator = self._node.coordinator
         quorum = self._quorum(request, "r", "pr", coordinator.place(key).policy.read)
         record = await coordinator.read(key, quorum)
-        self._node.runtime.promised(Answered(key, record, request))
+        self._node.runtime.check_invariant(Answered(key, record, request))
         return self._record(key, record)
 
     async def _write(self, key: bytes, request: Request, forwarded: bool) -> bytes:
@@ -381,7 +381,7 @@ class Api:
             self._check_siblings(key, node.coordinator.known(key, place), context)
         body, ttl_ns = (b"", 0) if deleted else (request.body, ttl_seconds * expiry.SECOND)
         record = await node.coordinator.put(key, body, context, quorum, deleted=deleted, ttl_ns=ttl_ns)
-        node.runtime.promised(Acknowledged(key, record, request))
+        node.runtime.check_invariant(Acknowledged(key, record, request))
         if request.query.get("returnbody") == "true":
             return self._record(key, record, written=True)
         return encode_response(204)

@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 from sunder.store.frames import Reader
+from sunder.store.invariants import DiskChecked
 from sunder.store.knobs import Knob
 from sunder.store.log import MERGE, Segment
 from sunder.store.pages import pages
-from sunder.store.promises import DiskChecked
 from sunder.store.runtime import DiskError
 from sunder.store.timing import Sleeper, varied
 
@@ -124,4 +124,4 @@ class Compaction:
             self._runtime.log(f"found {damaged} damaged parts of the log; writing it again from memory")
             if not await self.merge():
                 return
-        self._runtime.promised(DiskChecked())
+        self._runtime.check_invariant(DiskChecked())

@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.store import versions
 from sunder.store.config import Bucket, Config, ReadRepair
-from sunder.store.promises import ClockShortened
+from sunder.store.invariants import ClockShortened
 from sunder.store.read import Read
 from sunder.store.ring import token
 from sunder.store.runtime import Future
@@ -198,7 +198,7 @@ class Coordinator:
             self.metrics.clock_truncations += 1
             self.metrics.clock_entries_dropped += len(dropped)
             self.epochs.retire(tuple(dropped.values()))
-            self.runtime.promised(ClockShortened(key, record))
+            self.runtime.check_invariant(ClockShortened(key, record))
 
     async def read(self, key: bytes, quorum: Quorum) -> Record:
         """Returns the merged record of a key. Raises QuorumFailed if too few replicas answer."""

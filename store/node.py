@@ -18,12 +18,12 @@ from sunder.store.forwarding import Forwarding
 from sunder.store.gossip import Gossip
 from sunder.store.hints import Hints
 from sunder.store.horizon import Horizon
+from sunder.store.invariants import Recovered
 from sunder.store.log import AGE, DROP, HINT, HINT_DONE, LIFE, PUT, RING, ROUND, Log
 from sunder.store.membership import Membership, first_members
 from sunder.store.messages import Pong, Read, ReadDone, Write, WriteDone
 from sunder.store.metrics import Gauges, Metrics, expose, labels
 from sunder.store.notices import Notices
-from sunder.store.promises import Recovered
 from sunder.store.quorum import Calls
 from sunder.store.reaper import Reaper
 from sunder.store.replica import Replica
@@ -104,7 +104,7 @@ class Node:
         self.anti_entropy.start()
         self.reaper.start()
         self.compaction.start()
-        self.runtime.promised(Recovered())
+        self.runtime.check_invariant(Recovered())
         self.runtime.log(
             f"serving: start number {self.epochs.generation}, {len(self.replica)} keys, {len(self.hints.pending())} hints, "
             f"{found.bytes_cut} bytes of unfinished writes removed, {found.bad_records} damaged records skipped"

@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated
 
 from sunder.store import expiry, messages, versions
+from sunder.store.invariants import TombstoneRemoved
 from sunder.store.knobs import Knob
 from sunder.store.messages import Reap, ReapAnswer, ReapAsk, Refused
 from sunder.store.pages import pages
-from sunder.store.promises import TombstoneRemoved
 from sunder.store.quorum import Gather
 from sunder.store.timing import started, varied, when
 from sunder.store.versions import Record
@@ -194,7 +194,7 @@ class Reaper:
             if c.replica.load(key) == record:
                 c.replica.drop(key)
                 c.metrics.reaped += 1
-                c.runtime.promised(TombstoneRemoved(key, record))
+                c.runtime.check_invariant(TombstoneRemoved(key, record))
 
 
 def _newest_ns(record: Record) -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
-from sunder.store.promises import Promise
+from sunder.store.invariants import Invariant
 
 
 class DiskError(Exception):
@@ -133,8 +133,8 @@ class Runtime(Protocol):
         """Writes one line to the node's log."""
         ...
 
-    def promised(self, promise: Promise) -> None:
-        """Reports a promise that the node makes at this moment. The simulator checks the promise. Real nodes ignore it."""
+    def check_invariant(self, invariant: Invariant) -> None:
+        """Reports an invariant that must hold at this moment. The simulator checks it. Real nodes ignore it."""
         ...
 
     def halt(self, reason: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from sunder.store.promises import CopyDeleted, Fetched
+from sunder.store.invariants import CopyDeleted, Fetched
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
@@ -47,7 +47,7 @@ class Transfer:
                 return "a newer ring"
             self.fetched.add(token_range)
         if len(self.fetched) > before:
-            self._runtime.promised(Fetched())
+            self._runtime.check_invariant(Fetched())
         return ""
 
     async def hand_over(self) -> str:
@@ -81,7 +81,7 @@ class Transfer:
         # counters.
         self._epochs.retire(self._replica.record(key).clock)
         self._replica.drop(key)
-        self._runtime.promised(CopyDeleted(key))
+        self._runtime.check_invariant(CopyDeleted(key))
 
     async def _reconciled(self, token_range: int, peers: Iterable[str], need: int) -> bool:
         """Exchanges a range with every peer that seems up. Returns whether at least `need` exchanges succeeded."""

@@ -13,7 +13,7 @@ import results_schema as schema
 from markdown_table import table
 
 from sunder.harness.cli.main import commands
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run.configuration import resolve, written
@@ -25,7 +25,7 @@ PAGES = (
     "reference/faults.md",
     "reference/mutants.md",
     "reference/rare-branches.md",
-    "reference/standard.md",
+    "reference/presets.md",
     "decisions/README.md",
 )
 _MARKED = re.compile(r"(<!-- (?P<what>[a-z]+)(?: of (?P<name>[a-z]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -52,26 +52,24 @@ def settings(system: str) -> str:
 def mutants() -> str:
     """Returns a Markdown table of the planted bugs."""
     return table(
-        ("name", "bug", "combination", "checkers", "similar real bug"),
+        ("name", "bug", "preset", "checkers", "similar real bug"),
         (
-            (f"`{m.name}`", m.description, f"`{m.combination}`", ", ".join(m.seen_by), m.mirrors)
+            (f"`{m.name}`", m.description, f"`{m.preset}`", ", ".join(m.seen_by), m.mirrors)
             for m in MUTANTS.values()
         ),
     )
 
 
-def combinations() -> str:
-    """Returns a Markdown table of the standard combinations, each with the settings that it changes."""
+def presets() -> str:
+    """Returns a Markdown table of the standard presets, each with the settings that it changes."""
     rows: list[tuple[str, ...]] = []
-    for name, combination in COMBINATIONS.items():
-        resolved = resolve({"combination": name})
+    for name, preset in PRESETS.items():
+        resolved = resolve({"preset": name})
         said = written(resolved)
-        general = {
-            key: said[key] for key in combination.settings if key not in ("workload", "nemesis", "options")
-        }
+        general = {key: said[key] for key in preset.settings if key not in ("workload", "nemesis", "options")}
         more = ", ".join(f"{key}: {_yaml(value)}" for key, value in (general | said["options"]).items())
         faults = ", ".join(resolved.nemesis) or "none"
-        rows.append((f"`{name}`", combination.description, resolved.workload, faults, more))
+        rows.append((f"`{name}`", preset.description, resolved.workload, faults, more))
     return table(("name", "what for", "workload", "faults", "settings"), rows)
 
 
@@ -97,7 +95,7 @@ def decisions() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     "mutants": mutants,
     "faults": fault_table.table,
-    "combinations": combinations,
+    "presets": presets,
     "constants": constants,
     "decisions": decisions,
 }

@@ -16,8 +16,8 @@ import markdown_table as markdown
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import default_workers, run_cells
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import default_workers, run_jobs
 from sunder.harness.planted_bugs.apply import Mutant, top
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import wording
@@ -38,9 +38,9 @@ class Score(msgspec.Struct, frozen=True, kw_only=True):
 
 def score(mutant: Mutant, seeds: int = SEEDS_MAX) -> Score:
     """Tests one seed after another until the right checker reports the bug."""
-    asked = {"mutant": mutant.name, "combination": mutant.combination}
-    cells = [Cell(resolve({**asked, "seed": seed})) for seed in range(1, seeds + 1)]
-    with closing(run_cells(cells, 1)) as results:
+    asked = {"mutant": mutant.name, "preset": mutant.preset}
+    jobs = [Job(resolve({**asked, "seed": seed})) for seed in range(1, seeds + 1)]
+    with closing(run_jobs(jobs, 1)) as results:
         for runs, result in enumerate(results, 1):
             seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.answer.fingerprints))
             if result.verdict is Valid.INVALID and set(seen_by) & set(mutant.seen_by):
@@ -55,11 +55,11 @@ def headline(scores: Sequence[Score]) -> str:
     if not found:
         return f"{message}."
     runs = median(found)
-    from_inside = sum(s.seen_by == ("promises",) for s in scores)
+    from_inside = sum(s.seen_by == ("invariants",) for s in scores)
     return (
         f"{message}, after {runs:g} run{'' if runs == 1 else 's'} each (median). "
         "Each bug ran with a workload and faults that were chosen for it. "
-        f"{from_inside} of them {'was' if from_inside == 1 else 'were'} found only by the checker `promises`, "
+        f"{from_inside} of them {'was' if from_inside == 1 else 'were'} found only by the checker `invariants`, "
         "which looks inside the built-in store and cannot judge your database."
     )
 

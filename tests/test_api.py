@@ -96,9 +96,9 @@ def test_importing_the_package_loads_nothing_heavy() -> None:
     assert done.stdout == "[]\n"
 
 
-@pytest.mark.parametrize("combination", ["read-repair-only", "append", "set"])
-def test_a_run_that_was_interrupted_at_any_moment_accuses_nobody(combination: str) -> None:
-    history = sunder.run(combination=combination, time="3s", seed=11).history
+@pytest.mark.parametrize("preset", ["read-repair-only", "append", "set"])
+def test_a_run_that_was_interrupted_at_any_moment_accuses_nobody(preset: str) -> None:
+    history = sunder.run(preset=preset, time="3s", seed=11).history
     for end in range(2, len(history.events), len(history.events) // 40):
         begun = sunder.History(history.header, history.events[:end])
         assert sunder.check(begun).verdict != "invalid", end

@@ -22,9 +22,7 @@ PATCHES = sorted(FOLDER.glob("*.patch"))
 
 def bug_in(patch: Path) -> apply.Mutant:
     patches = tuple(catalog.patches(patch.read_text("utf-8")))
-    return apply.Mutant(
-        name=patch.stem, description="", mirrors="", patches=patches, combination="", seen_by=()
-    )
+    return apply.Mutant(name=patch.stem, description="", mirrors="", patches=patches, preset="", seen_by=())
 
 
 def test_every_regression_test_keeps_its_bug_as_a_patch() -> None:

@@ -21,10 +21,10 @@ def test_the_score_has_a_summary_sentence() -> None:
 
 
 def test_the_score_counts_the_bugs_that_only_the_stores_own_reports_show() -> None:
-    inside = Score(mutant="ack-before-fsync", runs=1, seen_by=("promises",))
-    both = Score(mutant="hint-pop-first", runs=1, seen_by=("durability", "promises"))
+    inside = Score(mutant="ack-before-fsync", runs=1, seen_by=("invariants",))
+    both = Score(mutant="hint-pop-first", runs=1, seen_by=("durability", "invariants"))
     said = headline([FOUND, inside, both, MISSED])
-    assert "chosen for it. 1 of them was found only by the checker `promises`" in said
+    assert "chosen for it. 1 of them was found only by the checker `invariants`" in said
 
 
 def test_the_table_marks_missed_bugs() -> None:

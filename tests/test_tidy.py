@@ -13,7 +13,7 @@ import sunder
 from sunder.checkers.registry import CHECKERS, MODULES
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.nemeses.fault import FAMILIES
@@ -39,7 +39,7 @@ def in_docs(page: str, names: list[str]) -> list[str]:
         ("workloads.md", list(WORKLOADS)),
         ("faults.md", list(FAMILIES)),
         ("mutants.md", list(MUTANTS)),
-        ("standard.md", list(COMBINATIONS)),
+        ("presets.md", list(PRESETS)),
         ("systems.md", list(SYSTEMS)),
         ("commands.md", [f"sunder {name}" for name in COMMANDS]),
         ("api.md", [f"sunder.{name}" for names in sunder.PUBLIC.values() for name in names]),

@@ -75,7 +75,7 @@ def overlap(several: Several, options: Options) -> str:
 
 
 class Workloads(dict[str, Workload]):
-    """Workloads by name. Also finds combinations, whose names are separated by commas."""
+    """Workloads by name. Also finds presets, whose names are separated by commas."""
 
     def __missing__(self, name: str) -> Workload:
         parts = name.split(",")

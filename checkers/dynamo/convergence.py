@@ -26,7 +26,7 @@ from sunder.checkers.health.agreement import Measured, measure, rounds
 from sunder.checkers.health.faults import evidence, seen_after
 from sunder.checkers.observations import Stage, homes, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, promised
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
 
@@ -58,17 +58,17 @@ class Convergence:
     rank = ("hint-lost", "undelivered", "diverged", "ring-unsettled", "digests-differ", "slow", "restless")
 
     def check(self, history: History) -> Verdict:
-        promise = guarantee_of(history, self.name, ConvergenceGuarantee)
-        after = promise.after
+        guarantee = guarantee_of(history, self.name, ConvergenceGuarantee)
+        after = guarantee.after
         counts = ConvergenceCounts()
-        measured = measure(history, promise.seconds_max) if promise.same_hashes else None
+        measured = measure(history, guarantee.seconds_max) if guarantee.same_hashes else None
         if after == "replication" or history.observed("answer") or history.observed("agreement"):
             return _compare_answers(history, counts, measured)
         doubts: list[str] = []
         undecided: list[str] = []
         diverged = _diverged_keys(history, after, counts, doubts)
-        found = _lost_hints(history, counts, undecided, promise.bound_seconds)
-        if not promise.delivery:
+        found = _lost_hints(history, counts, undecided, guarantee.bound_seconds)
+        if not guarantee.delivery:
             # The faults of this run may have destroyed hints, so hints are counted but not judged.
             found, undecided = [], []
         if after in AGREED_AT:
@@ -76,14 +76,16 @@ class Convergence:
             undecided += doubts
         elif not history.observed("replica", "quiet"):
             undecided.append("no node was observed after the heal")
-        if promise.one_ring:
+        if guarantee.one_ring:
             found += _unsettled_ring(history)
-        waits = [seconds for seconds in (promise.digests_seconds, promise.seconds_max) if seconds is not None]
+        waits = [
+            seconds for seconds in (guarantee.digests_seconds, guarantee.seconds_max) if seconds is not None
+        ]
         if waits and measured is not None and measured.agreement.seconds is None:
             found += _different_digests(measured, min(waits), undecided)
-        elif promise.seconds_max is not None:
+        elif guarantee.seconds_max is not None:
             found += _too_slow(measured, undecided)
-        if promise.comes_to_rest:
+        if guarantee.comes_to_rest:
             found += _endless_anti_entropy(history)
         return conclude(history, self, found, undecided, counts=counts, evidence=_evidence(measured))
 
@@ -149,7 +151,7 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
     if refused and (relied := sorted(_used_at_the_end(history) & refused.keys())):
         undecided.append(f"{', '.join(relied)} had served reads, but did not answer them after the heal")
     not_judged: list[str] = []
-    if promised(history, Convergence.name):
+    if is_guaranteed(history, Convergence.name):
         if no_data and counts.keys:
             not_judged.append("whether replicas agree about data, because all keys were empty at the end")
         not_judged += [
@@ -158,7 +160,7 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
     elif counts.keys_diverged:
         not_judged.append(
             f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end; "
-            "if they must agree, promise `converges`, or set `replicas_agree`"
+            "if they must agree, guarantee `converges`, or set `replicas_agree`"
         )
     return conclude(
         history,
@@ -456,7 +458,7 @@ def _explain_hints(
         f"holds {ids(held)}, but neither {id} nor a newer value" if held else "holds nothing for the key"
     )
     lost = kind == "hint-lost"
-    still = "no longer has the hint" if lost else "still has the hint, after the promised time"
+    still = "no longer has the hint" if lost else "still has the hint, after the guaranteed time"
     steps: list[Step] = [
         (last, f"the last observation that shows the hint on {holder}: {id} for {target}"),
         (quiet.replicas[target], f"after the heal {target} {instead}"),

@@ -11,7 +11,7 @@ import msgspec
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
 from sunder.checkers.observations import homes, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
-from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, promised
+from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, is_guaranteed
 from sunder.history.history import History, Operation
 
 
@@ -31,7 +31,7 @@ class Durability:
         waiting = quiet.keys_with_hints
         silent = bool(silent_hint_holders(history))
         asked = guarantee_of(history, self.name, DurabilityGuarantee)
-        measured = "" if promised(history, self.name) else " (which this system does not promise)"
+        measured = "" if is_guaranteed(history, self.name) else " (which this system does not guarantee)"
         counts, found = DurabilityCounts(), Findings(self.rank)
         for key, graph in version_graphs(history).items():
             acknowledged = [op for _, op in graph.acknowledged()]

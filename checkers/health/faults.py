@@ -579,7 +579,7 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
         case "reset-clocks" if any(not state.clocks for state in later):
             return ""
         case "settle-ring" if guaranteed(history, "convergence").get("one_ring"):
-            return ""  # the store has promised to settle its ring, so `convergence` judges this
+            return ""  # the store has guaranteed to settle its ring, so `convergence` judges this
         case "settle-ring":
             why = seen.get("refused") or seen.get("failed") or "no reason is known"
             return f"a change of the members was never completed: {why}"

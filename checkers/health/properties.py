@@ -49,34 +49,35 @@ class Properties:
     rank = ("violated", "contradiction", "went-back")
 
     def check(self, history: History) -> Verdict:
-        promised = guarantee_of(history, self.name, PropertiesGuarantee)
+        guaranteed = guarantee_of(history, self.name, PropertiesGuarantee)
         answers: dict[str, list[Operation]] = {}
         for op in history.observed("property"):
             answers.setdefault(str(op.key), []).append(op)
         restored = restores(history)
         found: list[Anomaly] = []
-        for name, message in promised.always.items():
+        for name, message in guaranteed.always.items():
             found += _contradictions(name, message, answers.get(name, []), restored)
         emptied = [(op.index, _end_of_loss(history, op)) for op in history.nemesis if op.f in LOSES_DATA]
-        for name, message in promised.grows.items():
+        for name, message in guaranteed.grows.items():
             own = answers.get(name, [])
             undone = [(each.begin, _settled(each, own) + 1) for each in restored]
             found += _steps_back(name, message, own, [*emptied, *undone])
-        for name, message in (promised.always | promised.grows).items():
+        for name, message in (guaranteed.always | guaranteed.grows).items():
             found += _violations(name, message, answers.get(name, []), restored)
         never = [
             message
-            for name, message in promised.sometimes.items()
+            for name, message in guaranteed.sometimes.items()
             if not any(op.value for op in answers.get(name, []))
         ]
         calls = _calls(history)
         counts = {
             "answers": {name: len(ops) for name, ops in answers.items()},
             "never": never,
-            "happened": [each for each in promised.sometimes.values() if each not in never],
+            "happened": [each for each in guaranteed.sometimes.values() if each not in never],
         }
         proofs = [
-            _proof(history, name, answers.get(name, []), calls) for name in promised.always | promised.grows
+            _proof(history, name, answers.get(name, []), calls)
+            for name in guaranteed.always | guaranteed.grows
         ]
         return conclude(history, self, found, evidence=counts, proofs=proofs)
 
@@ -218,7 +219,7 @@ def _contradictions(
             other, known = first.setdefault(position, (op, value))
             if known != value:
                 before, now = _differing(known, value)
-                said = f"Broken promise: {message}. For {position}, {other.node} said {before}, but {op.node} said {now}"
+                said = f"Broken guarantee: {message}. For {position}, {other.node} said {before}, but {op.node} said {now}"
                 steps = [(other, f"{position}: {before}"), (op, f"{position}: {now}")]
                 yield anomaly("contradiction", name, said, steps, obligation=f"property:{name}")
 
@@ -239,7 +240,7 @@ def _without(fact: dict[str, Any], same: set[str]) -> dict[str, Any]:
 def _violated(name: str, message: str, op: Operation) -> Anomaly:
     reason = f": {op.meta['violated']}" if op.meta["violated"] else ""
     step = (op, f"{op.node} showed that this does not hold{reason}")
-    said = f"Broken promise on {op.node}: {message}{reason}"
+    said = f"Broken guarantee on {op.node}: {message}{reason}"
     return anomaly("violated", name, said, [step], obligation=f"property:{name}")
 
 
@@ -272,9 +273,7 @@ def _steps_back(
         if any(begin < op.index and end > before.index for begin, end in emptied):
             highest[op.node] = op
         elif op.value < before.value:
-            said = (
-                f"Broken promise on {op.node}: {message}, but it went back from {before.value} to {op.value}"
-            )
+            said = f"Broken guarantee on {op.node}: {message}, but it went back from {before.value} to {op.value}"
             steps = [(before, f"was {before.value}"), (op, f"was only {op.value}")]
             yield anomaly("went-back", name, said, steps, obligation=f"property:{name}")
         else:

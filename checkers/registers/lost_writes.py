@@ -122,7 +122,7 @@ class LostWrites:
                 found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals)
         if not (undecided or counts.acknowledged):
             undecided.append("no write was acknowledged, so none could be lost")
-        allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); promise `no lost writes` to judge this"
+        allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); guarantee `no lost writes` to judge this"
         return conclude(
             history,
             self,

@@ -207,7 +207,7 @@ Recent = tuple[tuple[Any, int], ...]
 
 
 class RegularRegister(Object):
-    """A register that promises a little less than a linearizable one.
+    """A register that guarantees a little less than a linearizable one.
 
     There must be one order of all writes that explains every read. Each read returns the last write before it, or a write
     that was running at the same time. Unlike with linearizability, the second of two reads may return the older value.

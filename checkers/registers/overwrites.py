@@ -5,7 +5,7 @@ checkers of weak consistency levels may rely only on this partial order:
 
 - A write is newer than all values that its session had written or read before, and than everything that they are newer
   than (Lamport, "Time, clocks, and the ordering of events in a distributed system", 1978).
-- If the database promises it, a write is also newer than all writes that were acknowledged before it began.
+- If the database guarantees it, a write is also newer than all writes that were acknowledged before it began.
 
 Stores that keep siblings need no such order, because each write names what it replaces (checkers/registers/version_graph.py).
 """

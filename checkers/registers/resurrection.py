@@ -1,6 +1,6 @@
 """Checks that no read after recovery shows a value that was replaced or deleted.
 
-Judges the final reads. If the system promises that all replicas agree after these reads, also judges the data that each
+Judges the final reads. If the system guarantees that all replicas agree after these reads, also judges the data that each
 node holds afterwards.
 
 Earlier reads may show old values. If a key's vector clock lost entries, its old values are counted but not reported.
@@ -61,7 +61,7 @@ class Resurrection:
 
 def _after(history: History) -> Stage:
     """Returns what was observed on the nodes after the final reads. The result contains no observations if the system
-    does not promise that replicas agree by then."""
+    does not guarantee that replicas agree by then."""
     guarantee = guaranteed(history, "convergence").get("after") in ("full-read", "anti-entropy")
     return stage(history, "read") if guarantee else Stage({}, {})
 

@@ -18,7 +18,7 @@ from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, promised
+from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import BUILT_IN, Process
 
@@ -39,7 +39,7 @@ class Limits(NamedTuple):
 
 JUDGED = Limits(1_000, 1_000)
 MEASURED = Limits(100, 20)
-"""Smaller limits, for systems that do not promise session guarantees. For these systems, the checker only counts
+"""Smaller limits, for systems that do not guarantee session guarantees. For these systems, the checker only counts
 violations, and may miss some."""
 
 OWED_MAX = 10_000_000
@@ -77,10 +77,10 @@ class Sessions:
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, SessionGuarantee)
-        judged = promised(history, self.name)
+        judged = is_guaranteed(history, self.name)
         most = JUDGED if judged else MEASURED
         if not judged:
-            # The system promises no session guarantees, so violations are only counted. Count them as for a system with
+            # The system guarantees no session guarantees, so violations are only counted. Count them as for a system with
             # a single replica, which the default options of `SessionGuarantee` describe.
             guarantee = SessionGuarantee(regular=history.header.system == BUILT_IN)
         counts, found = SessionCounts(), Findings(self.rank)

@@ -41,7 +41,7 @@ class Staleness:
     name = "staleness"
 
     def check(self, history: History) -> Verdict:
-        """Never returns the verdict `invalid`, because stores do not promise a limit for staleness."""
+        """Never returns the verdict `invalid`, because stores do not guarantee a limit for staleness."""
         graphs = version_graphs(history).values()
         has_siblings = keeps_siblings(graphs)
         reads = [read for graph in graphs for read in _reads(graph, has_siblings)]

@@ -60,7 +60,7 @@ NEAR = 500
 examines these transactions, and this many before and after them."""
 
 OTHERS_MAX = 50_000
-"""If a history of registers has more transactions than this, only the promised level and weaker ones are examined. The
+"""If a history of registers has more transactions than this, only the guaranteed level and weaker ones are examined. The
 other levels stay undecided, unless one serial order explains all reads."""
 
 RULES: dict[str, Rule] = {
@@ -89,7 +89,7 @@ class Decision(NamedTuple):
 
 
 def impossible(
-    uses: Uses, promised: str, *, timed: bool, fast: bool = False, known: Collection[str] = ()
+    uses: Uses, guaranteed: str, *, timed: bool, fast: bool = False, known: Collection[str] = ()
 ) -> tuple[dict[str, Ints], tuple[str, ...]]:
     """Returns the impossible levels, each with transactions that prove it, and the undecided levels.
 
@@ -98,7 +98,7 @@ def impossible(
     if not uses.lists and serial_order(uses, uses.invoked, uses.end, fast=fast) is not None:
         return {}, ()
     selective = (
-        not uses.lists and len(uses.invoked) > OTHERS_MAX and forbidden(promised) >= forbidden("causal")
+        not uses.lists and len(uses.invoked) > OTHERS_MAX and forbidden(guaranteed) >= forbidden("causal")
     )
     # Begin with the strongest level. The rules of the weakest levels miss some dirty writes, but the proofs of stronger
     # levels help to find them.
@@ -110,7 +110,7 @@ def impossible(
     for level in reversed(LEVELS):
         if level not in RULES or level in known or level in possible or (level in NEED_TIMES and not timed):
             continue
-        needed = forbidden(level) <= forbidden(promised) and promised not in unknown
+        needed = forbidden(level) <= forbidden(guaranteed) and guaranteed not in unknown
         if not needed and (unknown or selective):
             unknown.append(level)
             continue

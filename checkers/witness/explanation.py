@@ -120,7 +120,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{answer}"
         case "agreement":
             return f"{answer['differing']} of {answer['keys']} keys differ"
-        case "promise":
+        case "invariant":
             return "; ".join(f"{node}: {held}" for node, held in answer["stored"].items()) or answer["why"]
         case "dequeue" | "drain" | "generate" | "poll" | "balances" | "answer":
             return _plain(answer)

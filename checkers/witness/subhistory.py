@@ -159,8 +159,8 @@ class Cut:
         if self._values == "values" and not self._presence:
             # These deletes only have to explain missing values, so treat them as unanswered. With last-write-wins, keep
             # their answers, because the checker must know when each delete ended.
-            promised = str(source.history.header.guarantees.get("lost_writes") or "")
-            lww = checker == "lost_writes" and promised.startswith("lww")
+            guaranteed = str(source.history.header.guarantees.get("lost_writes") or "")
+            lww = checker == "lost_writes" and guaranteed.startswith("lww")
             self._deletes = self._excuses() if lww else [*map(_unanswered, self._excuses())]
 
     def _excuses(self) -> list[Operation]:

@@ -1,6 +1,6 @@
-"""Runs a batch of a campaign's cells on a Dask worker.
+"""Runs a batch of a campaign's jobs on a Dask worker.
 
-All results are sent back, with the run folders of failed cells.
+All results are sent back, with the run folders of failed jobs.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.campaign import versions
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import Worker
-from sunder.harness.campaign.worker import Answer, Job
+from sunder.harness.campaign.worker import Answer, Request
 from sunder.harness.config.settings import UsageError
 from sunder.harness.machine import scratch
 from sunder.harness.report.recording import correct_reports, create_folder
@@ -43,8 +43,8 @@ IDLE_SECONDS = 60.0
 """How long a worker process may be idle before it ends."""
 
 
-def pack(content: Sequence[Job] | Sequence[Answer]) -> bytes:
-    # The cells of a batch have nearly equal settings, which compress well.
+def pack(content: Sequence[Request] | Sequence[Answer]) -> bytes:
+    # The jobs of a batch have nearly equal settings, which compress well.
     return zlib.compress(msgspec.msgpack.encode(content), 1)
 
 
@@ -82,28 +82,28 @@ def replay(packed: bytes, times: int, own: Collection[tuple[str, str]]) -> Rate 
 
 
 def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes = b"") -> bytes | str:
-    """Runs packed jobs one after another, and returns the packed answers. `code` contains the folders that
+    """Runs packed requests one after another, and returns the packed answers. `code` contains the folders that
     `Scheduler.variables` names, if there are any.
 
-    Jobs that do not start within `seconds` get no answer. If the build of this machine
+    Requests that do not start within `seconds` get no answer. If the build of this machine
     differs from the campaign's `build`, runs nothing and returns a description of this machine's build.
     """
     if environment.build() != build:
         return str(environment.build())
-    jobs = msgspec.msgpack.decode(zlib.decompress(packed), type=list[Job])
-    return pack(list(_answers(jobs, execute, seconds, code)))
+    requests = msgspec.msgpack.decode(zlib.decompress(packed), type=list[Request])
+    return pack(list(_answers(requests, execute, seconds, code)))
 
 
-def _answers(jobs: Sequence[Job], execute: str, seconds: float, code: bytes) -> Iterator[Answer]:
-    with _worker(execute, jobs[0].settings.mutant, code) as worker, scratch.folder("cells") as runs:
-        # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a job.
+def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[Answer]:
+    with _worker(execute, requests[0].settings.mutant, code) as worker, scratch.folder("jobs") as runs:
+        # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a request.
         end = time.monotonic() + seconds
-        for job in jobs:
+        for request in requests:
             if time.monotonic() >= end:
                 return
-            here = msgspec.structs.replace(job, runs=str(runs) if job.runs is not None else None)
+            here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
             answer = worker.run(here)
-            worker.shrink(job.settings, answer)
+            worker.shrink(request.settings, answer)
             yield pack_folder(answer)
 
 
@@ -137,7 +137,7 @@ def _worker(execute: str, mutant: str | None, code: bytes) -> Generator[Worker]:
 def _end(worker: Worker) -> None:
     with _lock:
         if _idle.pop(worker, None) is None:
-            return  # keep the worker, because it got new cells just before the timer expired
+            return  # keep the worker, because it got new jobs just before the timer expired
     worker.close()
 
 
@@ -160,13 +160,13 @@ def pack_folder(answer: Answer) -> Answer:
     return msgspec.structs.replace(answer, archive=content.getvalue())
 
 
-def unpack_folder(answer: Answer, cell: Cell, runs: str) -> Answer:
+def unpack_folder(answer: Answer, job: Job, runs: str) -> Answer:
     """Unpacks the run folder of an answer into the directory `runs`. If that fails, the answer says why."""
     if not answer.archive or answer.folder is None:
         return answer
     try:
         at = datetime.now(UTC)
-        folder = create_folder(Path(runs), cell.settings.title, cell.settings.seed or 0, at, latest=False)
+        folder = create_folder(Path(runs), job.settings.title, job.settings.seed or 0, at, latest=False)
         with zipfile.ZipFile(io.BytesIO(answer.archive)) as archive:
             archive.extractall(folder)
         correct_reports(folder, answer.folder)

@@ -1,4 +1,4 @@
-"""Runs all tests (cells) of a campaign once. Such a pass is called a night.
+"""Runs all tests (jobs) of a campaign once. Such a pass is called a night.
 
 Stores each result immediately, so that an interrupted night can be resumed.
 """
@@ -23,14 +23,14 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, pool, small_runs
-from sunder.harness.campaign.cells import Cell, CellResult
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_written, run_name
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import RunCells
+from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.campaign.worker import Answer, may_shrink
 from sunder.harness.config.settings import UsageError
 from sunder.harness.report.recording import point_latest
@@ -49,27 +49,27 @@ cause.
 
 
 class Campaign:
-    """One night of a campaign. `results` runs the remaining cells, and `finish` marks the night as complete."""
+    """One night of a campaign. `results` runs the remaining jobs, and `finish` marks the night as complete."""
 
-    def __init__(self, plan: Plan, *, resume: bool, run_cells: RunCells | None = None) -> None:
+    def __init__(self, plan: Plan, *, resume: bool, run_jobs: RunJobs | None = None) -> None:
         """Begins a new night, or continues the last one if `resume` is True.
 
-        `run_cells` is the function that runs the cells. By default, they run on this machine. Raises UsageError if
+        `run_jobs` is the function that runs the jobs. By default, they run on this machine. Raises UsageError if
         the campaign's folder cannot be used.
         """
         self.plan = plan
         self.revision = revision()
-        self.run_cells = run_cells or pool.run_cells
+        self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
         """The time at which the budget is spent, on the monotonic clock."""
         self.folders = Counter[tuple[str, ...]]()
         """The number of run folders for each set of failures."""
         self.untested = plan.missing(optional=False)
-        """The systems with cells that could not run, each with the reason."""
+        """The systems with jobs that could not run, each with the reason."""
         self.streaks = causes.Streaks()
         self.broken_off = ""
         """Why the night stopped early, and what to do. Empty if the night did not stop early."""
-        self.unsaved: CellResult | None = None
+        self.unsaved: JobResult | None = None
         """The result that did not fit on the disk, if there is one."""
         try:
             plan.folder.mkdir(parents=True, exist_ok=True)
@@ -90,8 +90,8 @@ class Campaign:
             grouping.group_alike(self.outcomes, last)
         started = continued.started if continued is not None else _now()
         # The first new seed is the night's start time, so every night has different seeds.
-        cells = plan.cells(int(datetime.fromisoformat(started).timestamp()))
-        self.total = len(cells)
+        jobs = plan.jobs(int(datetime.fromisoformat(started).timestamp()))
+        self.total = len(jobs)
         self.is_new = continued is None
         self.night = continued or self.outcomes.begin(started, self.revision, self.total)
         failed = any(
@@ -101,25 +101,25 @@ class Campaign:
         """The time of the night's first failure, on the monotonic clock."""
         if self.untested != self.outcomes.untested(self.night):
             self.outcomes.set_untested(self.night, self.untested)
-        self.unshrunk = list[tuple[Cell, Answer]]()
+        self.unshrunk = list[tuple[Job, Answer]]()
         """The failures that the interrupted command has not shrunk yet."""
         for row in self.outcomes.rows(self.night):
             # The stored path may come from a stranger, so use only its last parts.
             folder = plan.folder / run_name(row.folder or "")
-            if row.cell in cells and row.folder and small_runs.is_unshrunk(folder):
+            if row.job in jobs and row.folder and small_runs.is_unshrunk(folder):
                 found = Answer(verdict=row.verdict, message=row.message, folder=str(folder), again=row.again)
-                self.unshrunk.append((cells[row.cell], found))
+                self.unshrunk.append((jobs[row.job], found))
         for key in self.outcomes.done(self.night):
-            cells.pop(key, None)
-        self.left = len(cells)
-        """The number of cells that can run, but have no result yet."""
-        self.queue = Queue([*cells.values()])
+            jobs.pop(key, None)
+        self.left = len(jobs)
+        """The number of jobs that can run, but have no result yet."""
+        self.queue = Queue([*jobs.values()])
         self.tally = Tally(
             total=self.total, counts=self.outcomes.counts(self.night, final=True), now=time.monotonic()
         )
 
-    def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[CellResult]:
-        """Runs the remaining cells.
+    def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[JobResult]:
+        """Runs the remaining jobs.
 
         Stores each result before yielding it. Calls `look` with the progress every second. Stops if a result cannot be
         stored.
@@ -127,18 +127,18 @@ class Campaign:
         if self.plan.budget_seconds is not None:
             self.end = time.monotonic() + self.plan.budget_seconds
 
-        def watch(running: Sequence[Cell], shrinking: Sequence[Cell]) -> None:
+        def watch(running: Sequence[Job], shrinking: Sequence[Job]) -> None:
             look(self.tally.describe(running, time.monotonic(), self.end, shrinking=shrinking))
 
         try:
             with closing(
-                self.run_cells(
+                self.run_jobs(
                     self.queue,
                     self.plan.workers,
                     runs=str(self.plan.folder),
                     attempts_max=1 + self.plan.file.retries,
-                    go_on=lambda: time.monotonic() < self.cells_end,
-                    is_late=lambda: time.monotonic() >= (self.cells_end + self.end) / 2,
+                    go_on=lambda: time.monotonic() < self.jobs_end,
+                    is_late=lambda: time.monotonic() >= (self.jobs_end + self.end) / 2,
                     watch=watch,
                     again=self.plan.file.again,
                     branches=self.plan.file.branches,
@@ -157,8 +157,8 @@ class Campaign:
             self.broken_off = str(problem)
 
     @property
-    def cells_end(self) -> float:
-        """The time after which no further cell may start. After a failure, a part of the budget is reserved for
+    def jobs_end(self) -> float:
+        """The time after which no further job may start. After a failure, a part of the budget is reserved for
         examining it.
         """
         reserve_seconds = RESERVE * (self.plan.budget_seconds or 0)
@@ -168,14 +168,10 @@ class Campaign:
         """Returns whether the budget is spent, so that everything must end."""
         return time.monotonic() >= self.end
 
-    def _without_folder(self, result: CellResult) -> CellResult:
+    def _without_folder(self, result: JobResult) -> JobResult:
         """Deletes the run folder of a failure if there are enough examples of it, because the seed can repeat the run."""
         answer = result.answer
-        if (
-            answer.folder is None
-            or result.cell.settings.world != "sim"
-            or answer.verdict is not Valid.INVALID
-        ):
+        if answer.folder is None or result.job.settings.world != "sim" or answer.verdict is not Valid.INVALID:
             return result
         self.folders[answer.fingerprints] += 1
         if self.folders[answer.fingerprints] <= FOLDERS_MAX:
@@ -183,11 +179,11 @@ class Campaign:
         shutil.rmtree(answer.folder, ignore_errors=True)
         return msgspec.structs.replace(result, answer=msgspec.structs.replace(answer, folder=None))
 
-    def _keep(self, result: CellResult) -> None:
-        """Stores a result. If this machine cannot run the result's system, drops the remaining cells of that system."""
-        s, answer = result.cell.settings, result.answer
-        # In a cluster, a single machine may lack the image or engine, while the others can still run these cells.
-        permanent = self.run_cells is pool.run_cells and causes.is_permanent(answer)
+    def _keep(self, result: JobResult) -> None:
+        """Stores a result. If this machine cannot run the result's system, drops the remaining jobs of that system."""
+        s, answer = result.job.settings, result.answer
+        # In a cluster, a single machine may lack the image or engine, while the others can still run these jobs.
+        permanent = self.run_jobs is pool.run_jobs and causes.is_permanent(answer)
         stops = self.streaks.stops((s.system, s.world), causes.cause(answer)) or permanent
         if stops:
             self.untested[s.system] = causes.reason(answer.message)
@@ -203,18 +199,18 @@ class Campaign:
         self.left -= 1
         if may_shrink(s, answer):
             self.failed_at = min(self.failed_at, time.monotonic())
-        self.tally.add(result.verdict, result.cell.settings.mutant)
-        if result.verdict is Valid.INVALID and result.cell.settings.mutant is None and result.answer.folder:
+        self.tally.add(result.verdict, result.job.settings.mutant)
+        if result.verdict is Valid.INVALID and result.job.settings.mutant is None and result.answer.folder:
             # Make the link `latest` point to the last failure that was not caused by a planted bug.
             with contextlib.suppress(OSError):
                 point_latest(self.plan.folder, Path(result.answer.folder))
 
     def finish(self) -> bool:
-        """Marks the night as finished if no cell is left to run, or if its time is over.
+        """Marks the night as finished if no job is left to run, or if its time is over.
 
         Returns whether the night is finished.
         """
-        ended = self.left == 0 or time.monotonic() >= self.cells_end
+        ended = self.left == 0 or time.monotonic() >= self.jobs_end
         if ended:
             try:
                 self.outcomes.finish(self.night, now := _now())

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from sunder.harness.campaign import notes
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.config.decoding import decode
@@ -32,8 +32,8 @@ from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.run import configuration
 from sunder.harness.systems.registry import SYSTEMS, MissingDriver, fitting, options_of_system
 
-CELLS_MAX = 1_000_000
-"""The maximum number of cells in a campaign. More would need too much memory."""
+JOBS_MAX = 1_000_000
+"""The maximum number of jobs in a campaign. More would need too much memory."""
 
 CONFIGURATIONS_MAX = 20_000
 
@@ -86,22 +86,22 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             for name, reason in part.missing.items()
         }
 
-    def cells(self, first_new: int = 1) -> dict[str, Cell]:
-        """Returns the cells by key, in the order in which they run.
+    def jobs(self, first_new: int = 1) -> dict[str, Job]:
+        """Returns the jobs by key, in the order in which they run.
 
-        New seeds count up from `first_new`. The seeds of each part are spread over the whole night. A cell that is in
+        New seeds count up from `first_new`. The seeds of each part are spread over the whole night. A job that is in
         several parts runs once.
         """
-        spread: list[tuple[float, str, Cell]] = []
+        spread: list[tuple[float, str, Job]] = []
         for part in self.parts:
-            named = [(Cell(c).digest, c) for c in part.configurations]
+            named = [(Job(c).digest, c) for c in part.configurations]
             for place, number in enumerate(part.seeds):
                 seed = number if number >= 0 else first_new - 1 - number
                 for digest, settings in named:
-                    cell = Cell(msgspec.structs.replace(settings, seed=seed))
-                    spread.append((place / len(part.seeds), f"{digest}-{seed}", cell))
+                    job = Job(msgspec.structs.replace(settings, seed=seed))
+                    spread.append((place / len(part.seeds), f"{digest}-{seed}", job))
         spread.sort(key=itemgetter(0))
-        return {key: cell for _, key, cell in spread}
+        return {key: job for _, key, job in spread}
 
 
 _Names = str | Annotated[list[str], Meta(min_length=1)] | None
@@ -110,7 +110,7 @@ _Names = str | Annotated[list[str], Meta(min_length=1)] | None
 class _Part(msgspec.Struct, kw_only=True):
     """A part of a campaign as it is written in the file."""
 
-    combinations: _Names = None
+    presets: _Names = None
     workloads: _Names = None
     systems: _Names = None
     nemeses: str | Annotated[list[str | list[str]], Meta(min_length=1)] | None = None
@@ -122,7 +122,7 @@ class _Part(msgspec.Struct, kw_only=True):
     optional: bool = False
 
 
-_AXES = ("combinations", "systems", "workloads", "nemeses", "worlds", "settings", "mutants")
+_AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings", "mutants")
 
 
 class File(_Part, kw_only=True):
@@ -133,11 +133,11 @@ class File(_Part, kw_only=True):
     budget: str | int | float | None = None
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
-    """The share of passing cells that run twice, to check that both runs are equal. Failing cells always run twice."""
+    """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs always run twice."""
     branches: Annotated[int, Meta(ge=0, le=1000)] = 0
     """How many other seeds to try from a rare moment of each valid run (see `reseeding.RareMoments`)."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 1
-    """How many times to retry a cell that ended in a harness error."""
+    """How many times to retry a job that ended in a harness error."""
     notify: str = "always"
     pages: str | None = None
     """The address at which other people can open the campaign's folder."""
@@ -177,15 +177,15 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
         )
-    for_cells = {field: value for field, value in own.items() if field not in ("runs", "webhook")}
-    parts = tuple(_parts(file, content, source, for_cells))
+    for_jobs = {field: value for field, value in own.items() if field not in ("runs", "webhook")}
+    parts = tuple(_parts(file, content, source, for_jobs))
     if not any(part.configurations for part in parts):
         raise UsageError(next(reason for part in parts for reason in part.missing.values()))
     tested = {(c.system, c.world) for part in parts for c in part.configurations}
     known = {name for each in tested for name in _known_options(*each)} if "options" in own else set[str]()
     strange = next((name for name in own.get("options", ()) if name not in known), None)
     if strange is not None and not any(part.missing for part in parts):
-        raise unknown(f"option for the cells of {source}", strange, known)
+        raise unknown(f"option for the jobs of {source}", strange, known)
     return Plan(
         name=name,
         parts=parts,
@@ -200,7 +200,7 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
 def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str, Any]) -> Iterator[Part]:
     """Yields the parts of the campaign. If the file lists no parts, its whole content is one part."""
     if not content or ("parts" in content and file.parts is None):
-        raise UsageError(f"{source} has nothing to run: list parts, such as `- combinations: standard`")
+        raise UsageError(f"{source} has nothing to run: list parts, such as `- presets: standard`")
     if file.parts and (misplaced := [axis for axis in _AXES if axis in content]):
         raise UsageError(
             f"{source} lists `parts`, so {misplaced[0]} must be inside one of them: move it there"
@@ -214,14 +214,14 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
         )
     from sunder.harness.reproduce import regression
 
-    cells = 0
+    jobs = 0
     for part, axis, count in zip(parts, axes, counts, strict=True):
         written = next(seeds for seeds in (part.seeds, file.seeds, 10) if seeds is not None)
         seeds = tuple(dict.fromkeys(seeds_of(written, source)))
         if max(seeds) > SEED_MAX:
             raise UsageError(f"{source}: seed {max(seeds)} is out of range: choose 0 to {SEED_MAX}")
-        if (cells := cells + count * len(seeds)) > CELLS_MAX:
-            raise UsageError(f"{source} has more than {CELLS_MAX} cells, which is the limit: use fewer seeds")
+        if (jobs := jobs + count * len(seeds)) > JOBS_MAX:
+            raise UsageError(f"{source} has more than {JOBS_MAX} jobs, which is the limit: use fewer seeds")
         missing: dict[str, str] = {}
         defaults = _merged([file.defaults, part.defaults], source)
         configurations = [*dict.fromkeys(_configurations(axis, defaults, source, own, missing))]
@@ -236,7 +236,7 @@ def _axes(part: _Part, source: str) -> list[list[dict[str, Any]]]:
     """Returns the settings that a part combines: a list with its workloads, a list with its systems, and so on."""
     written = part.settings or {}
     return [
-        _named("combination", part.combinations, "standard", source),
+        _named("preset", part.presets, "standard", source),
         _named("system", part.systems, "", source),
         _named("workload", part.workloads, "", source),
         _named("nemesis", part.nemeses, "", source),
@@ -260,8 +260,8 @@ def _configurations(
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:
-            cell = configuration.completed(configuration.read(chosen, source))
-            system, world = cell.get("system", BUILT_IN), cell.get("world", "sim")
+            job = configuration.completed(configuration.read(chosen, source))
+            system, world = job.get("system", BUILT_IN), job.get("world", "sim")
             here = {k: v for k, v in own.items() if k == "options" or _concerns(k, system, world)}
             known = _known_options(system, world) if "options" in own else ()
             here["options"] = {name: v for name, v in own.get("options", {}).items() if name in known}
@@ -282,7 +282,7 @@ def _merged(written: Iterable[Mapping[str, Any]], source: str) -> dict[str, Any]
 
 
 def _concerns(setting: str, system: str, world: World) -> bool:
-    """Returns whether `setting` applies to cells with this system and world. It is a setting from the command line that
+    """Returns whether `setting` applies to jobs with this system and world. It is a setting from the command line that
     names nodes, such as `hosts`.
     """
     if setting == "hosts":
@@ -302,7 +302,7 @@ def _known_options(system: str, world: str) -> set[str]:
 def _named(kind: str, value: object, all_of_them: str, source: str) -> list[dict[str, Any]]:
     """Returns one setting for each name in `value`, such as [{'workload': 'cart'}, {'workload': 'set'}].
 
-    `all_of_them` is a word that users can write instead of all known names, such as `standard` for all combinations. It
+    `all_of_them` is a word that users can write instead of all known names, such as `standard` for all presets. It
     is empty if this kind of setting has no such word.
     """
     if value is None:
@@ -345,8 +345,8 @@ def seeds_of(value: object, source: str) -> list[int]:
             f"{source}: seeds cannot be {value!r}: write a count, a range such as 100..199, a list, "
             "or `200 new` for 200 new seeds every night"
         )
-    if abs(seeds.stop - seeds.start) > CELLS_MAX:
-        raise UsageError(f"{source} has {value} seeds, but a campaign can run at most {CELLS_MAX} cells")
+    if abs(seeds.stop - seeds.start) > JOBS_MAX:
+        raise UsageError(f"{source} has {value} seeds, but a campaign can run at most {JOBS_MAX} jobs")
     return list(seeds)
 
 

@@ -1,5 +1,5 @@
-"""Runs a campaign's cells on the workers of a Dask cluster, and repeats their failures there. If a worker is lost, its
-cells run again on other workers.
+"""Runs a campaign's jobs on the workers of a Dask cluster, and repeats their failures there. If a worker is lost, its
+jobs run again on other workers.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import batch, pool, versions
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue, lane_of
-from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunCells, Scheduler, Slot
+from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, Slot
 from sunder.harness.campaign.versions import Repeats
-from sunder.harness.campaign.worker import Answer, Job
+from sunder.harness.campaign.worker import Answer, Request
 from sunder.harness.config.settings import UsageError
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.run import environment
@@ -35,12 +35,12 @@ BATCHES_A_SECOND_MAX = 100
 """The maximum number of batches per second for the whole cluster. A scheduler can handle three times as many
 (docs/reference/performance.md)."""
 
-CELLS_MAX = 500
+JOBS_MAX = 500
 WEIGHT = 0.1
-"""The weight of the latest cell in the moving average of cell durations."""
+"""The weight of the latest job in the moving average of job durations."""
 
 LOSSES_MAX = 3
-"""The number of lost workers after which a cell does not run again, because the cell itself is probably the cause."""
+"""The number of lost workers after which a job does not run again, because the job itself is probably the cause."""
 
 CONNECT_SECONDS = 10.0
 NO_WORKER_SECONDS = 300.0
@@ -48,13 +48,13 @@ NO_WORKER_SECONDS = 300.0
 
 
 class ClusterLost(Exception):
-    """No worker is left to run cells. The message says what to do."""
+    """No worker is left to run jobs. The message says what to do."""
 
 
 class Machines(NamedTuple):
-    """Where a campaign runs its cells and repeats its failures."""
+    """Where a campaign runs its jobs and repeats its failures."""
 
-    run_cells: RunCells
+    run_jobs: RunJobs
     replay: Repeats
     threads: Callable[[], int]
 
@@ -66,7 +66,7 @@ def connected(address: str | None, tell: Callable[[str], None]) -> Generator[Mac
     `tell` receives messages for the user. Raises UsageError if the cluster cannot be used.
     """
     if address is None:
-        yield Machines(pool.run_cells, versions.repeats, pool.default_workers)
+        yield Machines(pool.run_jobs, versions.repeats, pool.default_workers)
         return
     if not re.fullmatch(r"\w+://\S+:\d+", address):
         raise UsageError(
@@ -85,13 +85,13 @@ def connected(address: str | None, tell: Callable[[str], None]) -> Generator[Mac
             f"no Dask scheduler answers at {address} ({_first_line(problem)}): start one with `dask scheduler`"
         ) from None
 
-    def run_cells(queue: Queue, workers: int | None, **options: Any) -> Generator[CellResult]:
-        """Runs cells on all threads of the cluster. Ignores `workers`."""
+    def run_jobs(queue: Queue, workers: int | None, **options: Any) -> Generator[JobResult]:
+        """Runs jobs on all threads of the cluster. Ignores `workers`."""
         yield from Cluster(queue=queue, client=client, address=address, tell=tell, **options).results()
 
     with client:
         replays = Replays(client)
-        yield Machines(run_cells, replays.replay, lambda: sum(replays.workers().values()) or 1)
+        yield Machines(run_jobs, replays.replay, lambda: sum(replays.workers().values()) or 1)
 
 
 def _first_line(problem: BaseException) -> str:
@@ -148,7 +148,7 @@ class Replays:
 
 @dataclass(eq=False, kw_only=True)
 class Cluster(Scheduler):
-    """Runs cells on the threads of a Dask cluster."""
+    """Runs jobs on the threads of a Dask cluster."""
 
     client: Any
     address: str
@@ -156,11 +156,11 @@ class Cluster(Scheduler):
 
     def __post_init__(self) -> None:
         self.workers: set[str] = set()
-        """Addresses of the workers that may get cells."""
+        """Addresses of the workers that may get jobs."""
         self.refused: dict[str, str] = {}
-        """The workers that get no cells, each with the reason."""
-        self.cell_seconds: dict[str | None, float] = {}
-        """The average duration of a cell. Each planted bug has its own average."""
+        """The workers that get no jobs, each with the reason."""
+        self.job_seconds: dict[str | None, float] = {}
+        """The average duration of a job. Each planted bug has its own average."""
         self.streaks = causes.Streaks()
         self.seen = time.monotonic()
         """The last time at which the cluster had a usable worker."""
@@ -168,8 +168,8 @@ class Cluster(Scheduler):
         self.code = batch.pack_folders(self.variables) if self.variables else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
-    def look(self) -> Iterator[CellResult]:
-        """Updates the list of workers. Cells of lost workers run again elsewhere.
+    def look(self) -> Iterator[JobResult]:
+        """Updates the list of workers. Jobs of lost workers run again elsewhere.
 
         Raises ClusterLost if there was no usable worker for too long.
         """
@@ -197,21 +197,21 @@ class Cluster(Scheduler):
     def lost(self) -> ClusterLost:
         return ClusterLost(f"the Dask scheduler {self.address} does not answer: restart it and its workers")
 
-    def batch_from(self, cell: Cell, attempt: int) -> Sequence[tuple[Cell, int]]:
-        s = cell.settings
-        # A retried cell gets its own batch, because it may crash the worker again.
-        if attempt > 1 or s.world != "sim" or s.mutant not in self.cell_seconds:
-            return ((cell, attempt),)
-        count = min(CELLS_MAX, int(self.seconds / self.cell_seconds[s.mutant]))
-        return ((cell, 1), *((more, 1) for more in self.queue.more(lane_of(cell), count - 1)))
+    def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
+        s = job.settings
+        # A retried job gets its own batch, because it may crash the worker again.
+        if attempt > 1 or s.world != "sim" or s.mutant not in self.job_seconds:
+            return ((job, attempt),)
+        count = min(JOBS_MAX, int(self.seconds / self.job_seconds[s.mutant]))
+        return ((job, 1), *((more, 1) for more in self.queue.more(lane_of(job), count - 1)))
 
     @property
     def seconds(self) -> float:
         """The duration of the next batch."""
         return max(BATCH_SECONDS, len(self.busy) / BATCHES_A_SECOND_MAX)
 
-    def submit(self, slot: Slot, jobs: Sequence[Job]) -> Future[bytes | str]:
-        packed = batch.pack(jobs)
+    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[bytes | str]:
+        packed = batch.pack(requests)
         content = environment.build(), self.execute, packed, 2 * self.seconds, self.code
         future = self.client.submit(batch.run, *content, workers=[slot.worker], pure=False)
 
@@ -221,7 +221,7 @@ class Cluster(Scheduler):
         # Do not wait for the reply in a thread: a lost worker never replies, so the thread would never end.
         return asyncio.run_coroutine_threadsafe(reply(), self.client.loop.asyncio_loop)
 
-    def receive(self, slot: Slot, future: Future[bytes | str]) -> Iterator[CellResult]:
+    def receive(self, slot: Slot, future: Future[bytes | str]) -> Iterator[JobResult]:
         """Yields the results of a finished batch. Raises ClusterLost if the cluster cannot be used."""
         try:
             reply = future.result()
@@ -230,21 +230,21 @@ class Cluster(Scheduler):
             return
         answers: list[Answer] = []
         if isinstance(reply, str):
-            # Give this worker no more cells, because another version of sunder could give other results.
+            # Give this worker no more jobs, because another version of sunder could give other results.
             self.refuse(slot.worker, f"runs {reply}, but this campaign runs {environment.build()}")
         else:
             answers = batch.unpack(reply)
         for place, answer in enumerate(answers):
-            before = self.cell_seconds.get(slot.mutant, answer.seconds)
-            self.cell_seconds[slot.mutant] = max(1e-3, before + (answer.seconds - before) * WEIGHT)
+            before = self.job_seconds.get(slot.mutant, answer.seconds)
+            self.job_seconds[slot.mutant] = max(1e-3, before + (answer.seconds - before) * WEIGHT)
             if self.streaks.stops(slot.worker, cause := causes.cause(answer)):
-                self.refuse(slot.worker, f"failed {causes.STREAK} cells in a row (cause: {cause})")
-            answers[place] = batch.unpack_folder(answer, slot.cells[place][0], self.runs or "runs")
+                self.refuse(slot.worker, f"failed {causes.STREAK} jobs in a row (cause: {cause})")
+            answers[place] = batch.unpack_folder(answer, slot.jobs[place][0], self.runs or "runs")
         yield from self.accept(slot, answers)
         self.free = [slot for slot in self.free if slot.worker in self.workers]
 
-    def broken(self, slot: Slot, problem: BaseException) -> Iterator[CellResult]:
-        """Gives no more cells to the worker of a failed batch, and queues the batch's cells again. Raises ClusterLost if
+    def broken(self, slot: Slot, problem: BaseException) -> Iterator[JobResult]:
+        """Gives no more jobs to the worker of a failed batch, and queues the batch's jobs again. Raises ClusterLost if
         the cluster cannot be used.
         """
         if self.client.status != "running":
@@ -257,7 +257,7 @@ class Cluster(Scheduler):
         yield from self.lose(slot)
 
     def refuse(self, address: str, why: str) -> None:
-        """Gives a worker no further cells until it is restarted."""
+        """Gives a worker no further jobs until it is restarted."""
         if address in self.refused:
             return
         self.refused[address] = f"the Dask worker {address} {why}: fix that, then restart the worker"
@@ -265,11 +265,11 @@ class Cluster(Scheduler):
         self.free = [slot for slot in self.free if slot.worker != address]
         self.tell(self.refused[address])
 
-    def lose(self, slot: Slot) -> Iterator[CellResult]:
-        """Puts the cells of a lost worker back into the queue."""
-        for cell, attempt in slot.cells:
+    def lose(self, slot: Slot) -> Iterator[JobResult]:
+        """Puts the jobs of a lost worker back into the queue."""
+        for job, attempt in slot.jobs:
             if attempt < max(self.attempts_max, LOSSES_MAX):
-                self.queue.retry(cell, attempt + 1)
+                self.queue.retry(job, attempt + 1)
             else:
-                message = f"The cell ran {attempt} times, and the last time its Dask worker was lost."
-                yield CellResult(cell, Answer(verdict=Valid.HARNESS_ERROR, message=message), attempt)
+                message = f"The job ran {attempt} times, and the last time its Dask worker was lost."
+                yield JobResult(job, Answer(verdict=Valid.HARNESS_ERROR, message=message), attempt)

@@ -1,4 +1,4 @@
-"""Groups the failures of a night into bugs: one bug for each cause, however many cells, seeds and checkers show it.
+"""Groups the failures of a night into bugs: one bug for each cause, however many jobs, seeds and checkers show it.
 
 Failures have the same cause if the same commit introduced them. To find that commit, sunder shrinks each failure to a
 run with few operations and faults, and repeats this small run on earlier commits.
@@ -46,11 +46,11 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
                 # commit after the first gets its own copy of the failure.
                 findings = [
                     f._replace(fingerprint=f"{f.fingerprint}/{commit.id}")
-                    if (f.fingerprint, f.cell) in assigned
+                    if (f.fingerprint, f.job) in assigned
                     else f
                     for f in shape.findings
                 ]
-                assigned |= {(f.fingerprint, f.cell) for f in findings}
+                assigned |= {(f.fingerprint, f.job) for f in findings}
                 outcomes.assign(night, bug, findings)
             if not cause.commits:
                 for fingerprint in dict.fromkeys(f.fingerprint for f in shape.findings):
@@ -84,7 +84,7 @@ def _compared(
     found: dict[str, Bug] = {}
     for finding in tracer.findings:
         name = finding.fingerprint
-        if name not in found and finding.cell in tracer.simulated and (name in searched or doubts):
+        if name not in found and finding.job in tracer.simulated and (name in searched or doubts):
             bug = described.get(name) or _from_finding(name, tracer.findings)
             found[name] = _judged(bug, tracer.compared(name, searched.get(name, ())))
     return found
@@ -98,7 +98,7 @@ def _judged(bug: Bug, like: Bug | Cause) -> Bug:
 def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
     """Describes a bug that has no shrunk run."""
     members = [each for each in findings if each.fingerprint == fingerprint]
-    # A cell's result describes only its worst failure, which may come from another checker. So prefer a result that
+    # A job's result describes only its worst failure, which may come from another checker. So prefer a result that
     # names this checker.
     checkers = ("logs", "crashes") if results.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
     checker = tuple(f"invalid: {name}: " for name in checkers)
@@ -147,13 +147,13 @@ def group_alike(
     All failures with the same fingerprint belong to one bug. It is the first of these that exists:
 
     * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the cells with this fingerprint also show (a stack trace joins it only if its
+    * a bug that more than half of the jobs with this fingerprint also show (a stack trace joins it only if its
       commit is known),
     * a new bug.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
 
-    If the night is `complete`, a planted bug that no cell found also counts as a failure.
+    If the night is `complete`, a planted bug that no job found also counts as a failure.
 
     This function repeats no runs, so it can be used while the night is still running.
     """
@@ -164,7 +164,7 @@ def group_alike(
     for finding in [*outcomes.findings(night), *(outcomes.missed(night) if complete else [])]:
         if finding.bug is not None and _is_traced(finding, known):
             alike[finding.fingerprint][finding.bug] += 1
-            shown[finding.cell].add(finding.bug)
+            shown[finding.job].add(finding.bug)
         else:
             rest[finding.fingerprint].append(finding)
     for fingerprint, members in sorted(
@@ -177,12 +177,12 @@ def group_alike(
         together = Counter(
             bug
             for finding in members
-            for bug in shown[finding.cell]
+            for bug in shown[finding.job]
             # If the search found no commit for this fingerprint, its failures cannot belong to a bug whose commit is
             # known. And failures that the main branch has never share a bug with those that it lacks.
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
-        near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
+        near = [bug for bug, jobs in together.most_common(1) if 2 * jobs > len(members)]
         # A stack trace names its own bug. It joins only a guilty commit, for which the search may have skipped it.
         near = [bug for bug in near if known[bug].commit or not results.is_alarm(fingerprint)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
@@ -190,7 +190,7 @@ def group_alike(
         known[name] = _judged(bug, described) if name == fingerprint else bug
         outcomes.assign(night, known[name], members)
         for finding in members:
-            shown[finding.cell].add(name)
+            shown[finding.job].add(name)
 
 
 def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:
@@ -200,12 +200,12 @@ def _is_traced(finding: Finding, known: Mapping[str, Bug]) -> bool:
 
 
 def _is_gone(outcomes: Outcomes, night: Night, bug: Bug, folder: Path, search: Search) -> bool | None:
-    """Returns whether a bug is gone: no cell of the night showed it, and its shrunk run passes, if there is one.
+    """Returns whether a bug is gone: no job of the night showed it, and its shrunk run passes, if there is one.
 
     Returns None if this could not be checked, for example because the budget is spent.
     """
-    cells, ran = outcomes.frequency(bug, night)
-    if cells:
+    jobs, ran = outcomes.frequency(bug, night)
+    if jobs:
         return False
     run = folder / bug.run if bug.run is not None else None
     if run is None or not small_runs.is_small(run):

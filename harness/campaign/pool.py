@@ -1,4 +1,4 @@
-"""Runs cells on worker processes of this machine. If a worker crashes, only its current cell is affected."""
+"""Runs jobs on worker processes of this machine. If a worker crashes, only its current job is affected."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.small_runs import limit_seconds
-from sunder.harness.campaign.worker import Answer, Job, may_shrink
+from sunder.harness.campaign.worker import Answer, Request, may_shrink
 from sunder.harness.config.settings import Settings
 from sunder.harness.machine import screen
 from sunder.harness.machine.child import Child
@@ -31,10 +31,10 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 
 GRACE_SECONDS = 300.0
-"""How much longer than expected a cell may take before its worker is stopped."""
+"""How much longer than expected a job may take before its worker is stopped."""
 
 BUILD_SECONDS = 7200.0
-"""How much longer a cell in the emulated machine may take. The first cell of each system builds this machine."""
+"""How much longer a job in the emulated machine may take. The first job of each system builds this machine."""
 
 CLUSTERS_OF_PROCESSOR = 2
 """How many database clusters in containers can share a processor."""
@@ -48,13 +48,13 @@ HEAL_SECONDS = 60.0
 
 
 class Worker:
-    """Runs cells one after another in a child process.
+    """Runs jobs one after another in a child process.
 
-    Starts a new process after a crash, or if the next cell has a different planted bug.
+    Starts a new process after a crash, or if the next job has a different planted bug.
     """
 
     def __init__(self, execute: str, variables: Mapping[str, str] = MappingProxyType({})) -> None:
-        """`execute` is the name of the function that runs a cell, as `module:function`. `variables` are added to the
+        """`execute` is the name of the function that runs a job, as `module:function`. `variables` are added to the
         environment of the process.
         """
         self.execute = execute
@@ -65,9 +65,9 @@ class Worker:
         self._stopped = False
         self._variant = ExitStack()
 
-    def run(self, job: Job) -> Answer:
-        """Runs one cell. If the process crashes or hangs, the answer is a harness error with its last output."""
-        s = job.settings
+    def run(self, request: Request) -> Answer:
+        """Runs one job. If the process crashes or hangs, the answer is a harness error with its last output."""
+        s = request.settings
         if self._child is not None and (s.mutant != self.mutant or self._child.process.poll() is not None):
             self.close()
         try:
@@ -79,12 +79,14 @@ class Worker:
             child.process.kill()
         run_seconds = s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
         # Allow time for a complete run even when shrinking, because shrinking ends with such a run.
-        seconds_max = run_seconds + (job.branches * run_seconds if job.failure is None else limit_seconds(s))
+        seconds_max = run_seconds + (
+            request.branches * run_seconds if request.failure is None else limit_seconds(s)
+        )
         seconds_max += BUILD_SECONDS if s.world == "vm" else 0
         end = time.monotonic() + seconds_max
         timer = Timer(seconds_max, self._end, (child,))
         timer.start()
-        line = child.ask(job)
+        line = child.ask(request)
         timer.cancel()
         try:
             return msgspec.json.decode(line, type=Answer)
@@ -96,11 +98,11 @@ class Worker:
             return Answer(verdict=Valid.HARNESS_ERROR, message=message, error=errors)
 
     def shrink(self, settings: Settings, answer: Answer) -> list[Answer]:
-        """Shrinks the failure of a cell, if that is possible. If the process dies, the result of the cell stays the
+        """Shrinks the failure of a job, if that is possible. If the process dies, the result of the job stays the
         same. Returns an empty list, because shrinking gives no new result.
         """
         if may_shrink(settings, answer):
-            shrunk = self.run(Job(settings=settings, failure=answer.folder))
+            shrunk = self.run(Request(settings=settings, failure=answer.folder))
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
                 why = (shrunk.error.splitlines() or [shrunk.message])[-1]
                 screen.note(f"the failure in {answer.folder} could not be shrunk: {why}")
@@ -129,7 +131,7 @@ class Worker:
         child.process.kill()
 
     def close(self) -> None:
-        """Ends the process. The next cell starts a new one."""
+        """Ends the process. The next job starts a new one."""
         if self._child is not None:
             self._child.close()
         self._child = None
@@ -159,15 +161,13 @@ def clusters_max() -> int:
     return max(1, min(CLUSTERS_OF_PROCESSOR * default_workers(), free_mb // CLUSTER_MB))
 
 
-def run_cells(
-    cells: Iterable[Cell] | Queue, workers: int | None = None, **options: Any
-) -> Generator[CellResult]:
-    """Yields the result of each cell as soon as it is known. Closing the iterator stops the workers.
+def run_jobs(jobs: Iterable[Job] | Queue, workers: int | None = None, **options: Any) -> Generator[JobResult]:
+    """Yields the result of each job as soon as it is known. Closing the iterator stops the workers.
 
     `workers` is the number of processes. By default, there is one for each processor, and more for database clusters in
     containers, which wait most of the time. The fields of `Scheduler` describe the other options.
     """
-    queue = cells if isinstance(cells, Queue) else Queue(list(cells))
+    queue = jobs if isinstance(jobs, Queue) else Queue(list(jobs))
     clusters = clusters_max() if workers is None else min(workers, clusters_max())
     simulated = workers or default_workers()
     pool = Pool(
@@ -183,7 +183,7 @@ def run_cells(
 
 @dataclass(eq=False, kw_only=True)
 class Pool(Scheduler):
-    """Runs cells on worker processes of this machine.
+    """Runs jobs on worker processes of this machine.
 
     The threads that start the worker processes run until `close`, because a worker process ends when the thread that
     started it ends.
@@ -201,7 +201,7 @@ class Pool(Scheduler):
     def assign(self) -> None:
         """Gives work to every free slot.
 
-        Failures in the simulator are shrunk before more cells start. Failures on real nodes are shrunk after all cells
+        Failures in the simulator are shrunk before more jobs start. Failures on real nodes are shrunk after all jobs
         have started, because this takes minutes.
         """
         if not self.go_on():
@@ -212,19 +212,19 @@ class Pool(Scheduler):
             if found is None:
                 break
             self.unshrunk.remove(found)
-            cell, answer = found
+            job, answer = found
             slot = self.free.pop()
-            slot.mutant, slot.cells = None, ((cell, 1),)
-            shrinking = self.threads.submit(self.workers[slot.worker].shrink, cell.settings, answer)
+            slot.mutant, slot.jobs = None, ((job, 1),)
+            shrinking = self.threads.submit(self.workers[slot.worker].shrink, job.settings, answer)
             self.begin(slot, shrinking, shrinks=True)
         super().assign()
 
-    def submit(self, slot: Slot, jobs: Sequence[Job]) -> Future[list[Answer]]:
+    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[list[Answer]]:
         worker = self.workers[slot.worker]
-        return self.threads.submit(lambda: [worker.run(job) for job in jobs])
+        return self.threads.submit(lambda: [worker.run(request) for request in requests])
 
-    def receive(self, slot: Slot, future: Future[list[Answer]]) -> Iterator[CellResult]:
-        """Yields the result of a cell. If the cell failed, its failure is shrunk later, so that the result is stored
+    def receive(self, slot: Slot, future: Future[list[Answer]]) -> Iterator[JobResult]:
+        """Yields the result of a job. If the job failed, its failure is shrunk later, so that the result is stored
         even if shrinking fails.
         """
         answers = future.result()
@@ -232,9 +232,9 @@ class Pool(Scheduler):
             self.free.append(slot)
             return
         yield from self.accept(slot, answers)
-        [[cell, _]] = slot.cells
-        if may_shrink(cell.settings, answers[0]):
-            self.unshrunk.append((cell, answers[0]))
+        [[job, _]] = slot.jobs
+        if may_shrink(job.settings, answers[0]):
+            self.unshrunk.append((job, answers[0]))
 
     def close(self) -> None:
         # Stop all workers at the same time, because real nodes take some seconds to stop.

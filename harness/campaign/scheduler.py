@@ -1,6 +1,6 @@
-"""Assigns the cells of a campaign to slots, and collects their results.
+"""Assigns the jobs of a campaign to slots, and collects their results.
 
-The subclasses `Pool` and `Cluster` run the cells.
+The subclasses `Pool` and `Cluster` run the jobs.
 """
 
 from __future__ import annotations
@@ -17,94 +17,94 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.worker import Answer, Job
+from sunder.harness.campaign.worker import Answer, Request
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.reproduce.determinism import SAME
 from sunder.harness.worlds.vm.machine import MEMORY_MB
 
 EXECUTE = "sunder.harness.run.runner:run"
-"""The function that runs a cell, as `module:function`."""
+"""The function that runs a job, as `module:function`."""
 
 LOOK_SECONDS = 1.0
 """The time between two updates of the progress."""
 
-RunCells = Callable[..., Generator[CellResult]]
-"""A function such as `sunder.harness.campaign.pool.run_cells`, which runs a campaign's cells and yields their results."""
+RunJobs = Callable[..., Generator[JobResult]]
+"""A function such as `sunder.harness.campaign.pool.run_jobs`, which runs a campaign's jobs and yields their results."""
 
 
 @dataclass(eq=False)
 class Slot:
-    """Runs one batch of cells at a time, in a process on this machine or in a thread of a Dask worker."""
+    """Runs one batch of jobs at a time, in a process on this machine or in a thread of a Dask worker."""
 
     worker: str
     mutant: str | None = ""
-    """The planted bug of the slot's current or previous cells. None if they have no planted bug, and "" before the
-    first cell."""
-    cells: Sequence[tuple[Cell, int]] = ()
-    """The running cells, each with the number of the attempt."""
+    """The planted bug of the slot's current or previous jobs. None if they have no planted bug, and "" before the
+    first job."""
+    jobs: Sequence[tuple[Job, int]] = ()
+    """The running jobs, each with the number of the attempt."""
     shrinks: bool = False
-    """Whether the slot shrinks the failure of its cell, which has already run."""
+    """Whether the slot shrinks the failure of its job, which has already run."""
 
     @property
     def world(self) -> str:
-        return self.cells[0][0].settings.world
+        return self.jobs[0][0].settings.world
 
 
 @dataclass(eq=False, kw_only=True)
 class Scheduler(ABC):
-    """Runs all cells of a queue."""
+    """Runs all jobs of a queue."""
 
     queue: Queue
     runs: str | None = None
     """The directory for the run folders of failures."""
     execute: str = field(default_factory=lambda: EXECUTE)
-    """The name of the function that runs a cell."""
+    """The name of the function that runs a job."""
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     """Environment variables that make the processes use another version of the code. Each value is a folder."""
     attempts_max: int = 2
-    """How many times to run a cell that ends in a harness error or loses its worker."""
+    """How many times to run a job that ends in a harness error or loses its worker."""
     go_on: Callable[[], bool] = lambda: True
-    """A function that returns whether to start further cells."""
+    """A function that returns whether to start further jobs."""
     is_late: Callable[[], bool] = lambda: False
-    """A function that returns whether to stop without waiting for the running cells."""
-    watch: Callable[[Sequence[Cell], Sequence[Cell]], None] = lambda running, shrinking: None
-    """A function that is called every second. It gets the first cell of each running batch, and the cells whose failures are
+    """A function that returns whether to stop without waiting for the running jobs."""
+    watch: Callable[[Sequence[Job], Sequence[Job]], None] = lambda running, shrinking: None
+    """A function that is called every second. It gets the first job of each running batch, and the jobs whose failures are
     being shrunk, the oldest first."""
     again: float | None = None
-    """The share of passing cells that run twice. All failing cells run twice too. If this is None, no cell runs twice.
+    """The share of passing jobs that run twice. All failing jobs run twice too. If this is None, no job runs twice.
     """
     branches: int = 0
     """How many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`)."""
 
-    unshrunk: list[tuple[Cell, Answer]] = field(default_factory=list[tuple[Cell, Answer]])
+    unshrunk: list[tuple[Job, Answer]] = field(default_factory=list[tuple[Job, Answer]])
     """Failures that are stored, but not shrunk yet."""
 
     clusters_max: int = 1
     """The maximum number of database clusters in containers that run at once."""
     simulated_max: int | None = None
-    """The maximum number of cells that run in the simulator at once."""
+    """The maximum number of jobs that run in the simulator at once."""
 
     free: list[Slot] = field(default_factory=list[Slot])
     busy: dict[Future[Any], Slot] = field(default_factory=dict[Future[Any], Slot])
     finished: SimpleQueue[Future[Any]] = field(default_factory=SimpleQueue[Future[Any]])
 
     @abstractmethod
-    def submit(self, slot: Slot, jobs: Sequence[Job]) -> Future[Any]:
+    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
         """Starts a batch and returns its future. When the batch ends, `results` passes this future to `receive`."""
 
-    def look(self) -> Iterator[CellResult]:
+    def look(self) -> Iterator[JobResult]:
         """Adds new workers, and removes lost ones. Called every second."""
         yield from ()
 
-    def batch_from(self, cell: Cell, attempt: int) -> Sequence[tuple[Cell, int]]:
-        """Returns a batch of cells that starts with this one."""
-        return ((cell, attempt),)
+    def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
+        """Returns a batch of jobs that starts with this one."""
+        return ((job, attempt),)
 
-    def results(self) -> Iterator[CellResult]:
-        """Yields the result of each cell as soon as it is known."""
+    def results(self) -> Iterator[JobResult]:
+        """Yields the result of each job as soon as it is known."""
         looked = float("-inf")
         while True:
             due = time.monotonic() - looked >= LOOK_SECONDS
@@ -116,7 +116,7 @@ class Scheduler(ABC):
                 return
             if due:
                 running, shrinking = (
-                    [slot.cells[0][0] for slot in self.busy.values() if slot.shrinks is shrinks]
+                    [slot.jobs[0][0] for slot in self.busy.values() if slot.shrinks is shrinks]
                     for shrinks in (False, True)
                 )
                 self.watch(running, shrinking)
@@ -139,20 +139,20 @@ class Scheduler(ABC):
             # Prefer a process with the same planted bug, then a slot that has no process yet.
             slot = min(self.free, key=lambda slot: (slot.mutant != mutant, slot.mutant != ""))
             self.free.remove(slot)
-            slot.mutant, slot.cells = mutant, self.batch_from(*choice)
-            self.begin(slot, self.submit(slot, [self.job(cell) for cell, _ in slot.cells]))
+            slot.mutant, slot.jobs = mutant, self.batch_from(*choice)
+            self.begin(slot, self.submit(slot, [self.build_request(job) for job, _ in slot.jobs]))
 
-    def job(self, cell: Cell) -> Job:
-        twice = None if self.again is None else cell.is_sampled(self.again)
-        return Job(settings=cell.settings, runs=self.runs, twice=twice, branches=self.branches)
+    def build_request(self, job: Job) -> Request:
+        twice = None if self.again is None else job.is_sampled(self.again)
+        return Request(settings=job.settings, runs=self.runs, twice=twice, branches=self.branches)
 
     def startable(self) -> set[str]:
-        """Returns the worlds in which another cell may start now."""
+        """Returns the worlds in which another job may start now."""
         running = Counter(slot.world for slot in self.busy.values())
         real = [slot for slot in self.busy.values() if slot.world not in REPEATABLE]
-        # Cells on hosts, in pods or in the user's running containers all share the same nodes, so only one such cell
+        # Jobs on hosts, in pods or in the user's running containers all share the same nodes, so only one such job
         # can run at a time.
-        shared = any(slot.world != "docker" or slot.cells[0][0].settings.containers for slot in real)
+        shared = any(slot.world != "docker" or slot.jobs[0][0].settings.containers for slot in real)
         found = {
             "sim": self.simulated_max is None or running["sim"] < self.simulated_max,
             "vm": running["vm"] < machines_max(),
@@ -168,22 +168,22 @@ class Scheduler(ABC):
         self.busy[future] = slot
         future.add_done_callback(self.finished.put)
 
-    def receive(self, slot: Slot, future: Future[Any]) -> Iterator[CellResult]:
+    def receive(self, slot: Slot, future: Future[Any]) -> Iterator[JobResult]:
         """Yields the results of a finished batch."""
         yield from self.accept(slot, future.result())
 
-    def accept(self, slot: Slot, answers: Sequence[Answer]) -> Iterator[CellResult]:
-        """Makes the slot free again, and yields its results. Cells without an answer and cells to retry go back into
+    def accept(self, slot: Slot, answers: Sequence[Answer]) -> Iterator[JobResult]:
+        """Makes the slot free again, and yields its results. Jobs without an answer and jobs to retry go back into
         the queue.
         """
         self.free.append(slot)
-        for (cell, attempt), answer in zip(slot.cells, answers, strict=False):
+        for (job, attempt), answer in zip(slot.jobs, answers, strict=False):
             if should_retry(answer) and attempt < self.attempts_max:
-                self.queue.retry(cell, attempt + 1)
+                self.queue.retry(job, attempt + 1)
             else:
-                yield CellResult(cell, answer, attempt)
-        for cell, attempt in reversed(slot.cells[len(answers) :]):
-            self.queue.retry(cell, attempt)
+                yield JobResult(job, answer, attempt)
+        for job, attempt in reversed(slot.jobs[len(answers) :]):
+            self.queue.retry(job, attempt)
 
 
 def machines_max() -> int:
@@ -193,7 +193,7 @@ def machines_max() -> int:
 
 
 def should_retry(answer: Answer) -> bool:
-    """Returns whether to run the cell again after a harness error.
+    """Returns whether to run the job again after a harness error.
 
     Returns False if two runs with the same seed differed, because a retry could hide this.
     """

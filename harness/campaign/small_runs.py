@@ -1,5 +1,5 @@
-"""Shrinks the failures of a campaign's cells to small runs. Each small run gets a folder of its own inside the folder
-of the cell.
+"""Shrinks the failures of a campaign's jobs to small runs. Each small run gets a folder of its own inside the folder
+of the job.
 
 The small run contains only the operations and faults that the bug needs.
 """
@@ -27,11 +27,11 @@ from sunder.nemeses.schedule import Schedule
 EXAMPLES_MAX = 2
 """A worker shrinks at most this many failures with the same fingerprint, each from a different configuration."""
 
-CELL_SECONDS = 20.0
-"""The time limit for shrinking all failures of a cell in the simulator."""
+JOB_SECONDS = 20.0
+"""The time limit for shrinking all failures of a job in the simulator."""
 
 NODES_SECONDS = 300.0
-"""The time limit for shrinking all failures of a cell on real nodes, where each attempt takes seconds."""
+"""The time limit for shrinking all failures of a job on real nodes, where each attempt takes seconds."""
 
 TEST = "test_bug.py"
 NAME_MAX = 100
@@ -45,36 +45,36 @@ def kinds(schedule: Schedule) -> Counter[str]:
     return Counter([*(op.f for op in schedule.ops), *(tag_of(each.fault) for each in schedule.faults)])
 
 
-def folder_of(cell: Path, fingerprint: str) -> Path:
-    """Returns the folder for the small run that shows one failure of a cell."""
+def folder_of(job: Path, fingerprint: str) -> Path:
+    """Returns the folder for the small run that shows one failure of a job."""
     # A plugin's checker may use any text as the kind of an anomaly, so replace characters that are unsafe in paths.
     usual = fingerprint.replace("/", "-")
     name = re.sub(r"[^\w.-]+", "-", usual, flags=re.ASCII).strip(".-")[:NAME_MAX]
     if name != usual:
         name += f"-{hashlib.sha256(fingerprint.encode()).hexdigest()[:8]}"
-    return cell / name
+    return job / name
 
 
-def showing(cell: Path) -> dict[str, Path]:
-    """Returns the small run of each failure in a cell's run folder, by fingerprint.
+def showing(job: Path) -> dict[str, Path]:
+    """Returns the small run of each failure in a job's run folder, by fingerprint.
 
     If a failure has no small run of its own, returns another small run that also shows it.
     """
     found: dict[str, Path] = {}
-    for test in sorted(cell.glob(f"*/{TEST}")):
+    for test in sorted(job.glob(f"*/{TEST}")):
         try:
             saved = results.read_run(test.parent).results
         except UsageError:
             continue  # a damaged file must not prevent the summary of the night
         for fingerprint in saved.fingerprints if saved else ():
-            own = folder_of(cell, fingerprint)
+            own = folder_of(job, fingerprint)
             found[fingerprint] = own if (own / TEST).is_file() else test.parent
     return found
 
 
-def is_unshrunk(cell: Path) -> bool:
-    """Returns whether the run folder of a cell exists and contains no small run."""
-    return (cell / run_files.SCHEDULE).is_file() and not any(cell.glob(f"*/{TEST}"))
+def is_unshrunk(job: Path) -> bool:
+    """Returns whether the run folder of a job exists and contains no small run."""
+    return (job / run_files.SCHEDULE).is_file() and not any(job.glob(f"*/{TEST}"))
 
 
 def is_small(run: Path) -> bool:
@@ -89,14 +89,14 @@ class Shrinker:
         self._examples: Counter[str] = Counter()
         self._shrunk: set[tuple[str, str]] = set()
 
-    def shrink(self, cell: Path, settings: Settings) -> None:
-        """Shrinks each kind of failure in a cell's run folder, unless there are enough examples of it.
+    def shrink(self, job: Path, settings: Settings) -> None:
+        """Shrinks each kind of failure in a job's run folder, unless there are enough examples of it.
 
-        `settings` are the settings of the cell, with its hosts and paths.
+        `settings` are the settings of the job, with its hosts and paths.
         """
         # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
         gc.enable()
-        source = inputs.read(cell)
+        source = inputs.read(job)
         until = time.monotonic() + limit_seconds(settings)
         for signature, failure in source.signatures().items():
             fingerprint = results.fingerprint(settings.system, *signature)
@@ -105,7 +105,7 @@ class Shrinker:
                 continue
             if time.monotonic() > until:
                 return
-            shown = _shrink(source, settings, failure, folder_of(cell, fingerprint), until)
+            shown = _shrink(source, settings, failure, folder_of(job, fingerprint), until)
             self._examples[fingerprint] += 1
             # One small run often shows several failures, so do not shrink them again in this configuration. In other
             # configurations, they may have another cause.
@@ -113,8 +113,8 @@ class Shrinker:
 
 
 def limit_seconds(settings: Settings) -> float:
-    """Returns the time limit for shrinking all failures of a cell."""
-    return CELL_SECONDS if settings.world == "sim" else NODES_SECONDS
+    """Returns the time limit for shrinking all failures of a job."""
+    return JOB_SECONDS if settings.world == "sim" else NODES_SECONDS
 
 
 def _shrink(

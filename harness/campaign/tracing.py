@@ -1,9 +1,9 @@
 """Searches for the causes of a night's failures: repeats shrunk runs on earlier commits, several at once.
 
-A bug can hide others, for example if it makes every cell fail. So failed cells run again without the commits that cause
+A bug can hide others, for example if it makes every job fail. So failed jobs run again without the commits that cause
 their failures, and the search continues with the failures that remain.
 
-For a pull request, a bug of the main branch must not excuse a new one. So the cells also run on the main branch, and then
+For a pull request, a bug of the main branch must not excuse a new one. So the jobs also run on the main branch, and then
 without the commits that cause the old bugs.
 """
 
@@ -27,8 +27,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import small_runs
-from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.dask import ClusterLost
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
@@ -48,11 +48,11 @@ most failures are repeated."""
 EVENTS_MAX = 50
 """If a shrunk run has more events than this, it probably shows several bugs."""
 
-CELLS_MAX = 50
-"""The maximum number of failed cells that run again without the commits that cause their failures."""
+JOBS_MAX = 50
+"""The maximum number of failed jobs that run again without the commits that cause their failures."""
 
 PASSED_MIN = 3
-"""If fewer cells than this pass after a commit was taken out, this may be chance. So more seeds must confirm that the
+"""If fewer jobs than this pass after a commit was taken out, this may be chance. So more seeds must confirm that the
 commit was the cause.
 """
 
@@ -73,8 +73,8 @@ class Shape(NamedTuple):
         return min((finding.fingerprint for finding in self.findings), key=results.severity)
 
     @property
-    def cells(self) -> set[tuple[int, int]]:
-        return {finding.cell for finding in self.findings}
+    def jobs(self) -> set[tuple[int, int]]:
+        return {finding.job for finding in self.findings}
 
 
 class Tracer:
@@ -89,14 +89,14 @@ class Tracer:
         simulated: Collection[tuple[int, int]] = (),
     ) -> None:
         """`suspects` are the commits that caused other failures. They are tried first, because one bug often causes
-        several kinds of failures. `unknown` are the configurations and seeds of cells without a verdict, and `simulated`
-        those of all cells in the simulator.
+        several kinds of failures. `unknown` are the configurations and seeds of jobs without a verdict, and `simulated`
+        those of all jobs in the simulator.
         """
         self.findings = findings
         self.unknown = unknown
         self.simulated = simulated
         self.rates: dict[str, tuple[Rate, Rate]] = {}
-        """For each fingerprint, how many of the same cells show it on the commit `search.since`, and on the latest one."""
+        """For each fingerprint, how many of the same jobs show it on the commit `search.since`, and on the latest one."""
         self.behind = False
         """Whether the search looks behind the bugs of the main branch, and so needs their commits too."""
         self.search = search._replace(go_on=lambda: search.go_on() and not self.stopped)
@@ -108,9 +108,9 @@ class Tracer:
         self.proved = set[Commit]()
         """The commits that cause failures of this night."""
         self.left_out: dict[Commit, int] = {}
-        """The guilty commits that were taken out before failed cells ran again. The values are as in `suspects`."""
+        """The guilty commits that were taken out before failed jobs ran again. The values are as in `suspects`."""
         self.passed: set[tuple[int, int]] = set()
-        """The cells that passed without the commits in `left_out`."""
+        """The jobs that passed without the commits in `left_out`."""
         self.copies = SimpleQueue[Sequence[Versions]]()
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
@@ -123,7 +123,7 @@ class Tracer:
         with ExitStack() as stack:
             for _ in range(workers):
                 self.copies.put(stack.enter_context(_versions(self.search)))
-            runs = stack.enter_context(scratch.folder("cells"))
+            runs = stack.enter_context(scratch.folder("jobs"))
             with ThreadPoolExecutor(max(1, workers)) as pool:
                 try:
                     search = self._of_branch if self.search.since else self._of_night
@@ -149,7 +149,7 @@ class Tracer:
         for each in self._causes(shapes, pool):
             found.append(each)
             yield each
-        if not all(cause.inherited for _, cause in found) or not found or self.search.run_cells is None:
+        if not all(cause.inherited for _, cause in found) or not found or self.search.run_jobs is None:
             return
         self._compare(folder)
         if not any(before.is_lower_than(now) for before, now in self.rates.values()):
@@ -158,24 +158,24 @@ class Tracer:
             yield from self._hidden(folder, runs, pool)
 
     def _compare(self, folder: Path) -> None:
-        """Runs the cells of the failing configurations on the commit where the branch began, and fills `rates`.
+        """Runs the jobs of the failing configurations on the commit where the branch began, and fills `rates`.
 
-        The cells that passed run too. A harmless change can move a bug to other seeds, but does not make it more frequent.
+        The jobs that passed run too. A harmless change can move a bug to other seeds, but does not make it more frequent.
         """
-        assert self.search.run_cells is not None
+        assert self.search.run_jobs is not None
         examples = {
             f.configuration: str(folder / run_name(f.run)) for f in self.findings if f.run is not None
         }
         every = (Finding("", c, seed, "", examples[c], None) for c, seed in self.simulated if c in examples)
-        cells = {
-            Cell(msgspec.structs.replace(cell.settings, reseed=())): finding.cell
-            for cell, finding in islice(_simulated(every), CELLS_MAX)
+        jobs = {
+            Job(msgspec.structs.replace(job.settings, reseed=())): finding.job
+            for job, finding in islice(_simulated(every), JOBS_MAX)
         }
-        self.search.tell(f"running {len(cells)} cells on the main branch")
+        self.search.tell(f"running {len(jobs)} jobs on the main branch")
         with self._copy() as copies:
             for versions in reversed(copies):  # as in `_is_inherited`
-                running = self.search.run_cells(
-                    Queue([*cells]),
+                running = self.search.run_jobs(
+                    Queue([*jobs]),
                     self.search.workers,
                     attempts_max=1,
                     branches=self.search.branches,
@@ -188,10 +188,10 @@ class Tracer:
                 with suppress(subprocess.CalledProcessError, ClusterLost), old, closing(running):
                     for result in running:
                         if result.verdict is not Valid.HARNESS_ERROR:
-                            shown[cells[result.cell]] = result.answer.fingerprints
+                            shown[jobs[result.job]] = result.answer.fingerprints
                 if shown:
                     before = Counter(chain.from_iterable(shown.values()))
-                    now = Counter(f.fingerprint for f in self.findings if f.cell in shown)
+                    now = Counter(f.fingerprint for f in self.findings if f.job in shown)
                     self.rates = {f: (Rate(before[f], len(shown)), Rate(now[f], len(shown))) for f in now}
                     return
 
@@ -212,18 +212,18 @@ class Tracer:
     def _can_wait(self, shape: Shape) -> bool:
         """Whether to postpone the search for the cause of a failure whose shrunk run is still long.
 
-        This helps if every cell with this failure also shows a bug whose commit is known. These cells will run again
+        This helps if every job with this failure also shows a bug whose commit is known. These jobs will run again
         without that commit, and the failure can then be shrunk further.
         """
-        explained = {f.cell for f in self.findings if f.fingerprint in self.explained}
-        runs_again = self.search.run_cells is not None
-        return runs_again and shape.cells <= explained and _is_simulated(shape.run)
+        explained = {f.job for f in self.findings if f.fingerprint in self.explained}
+        runs_again = self.search.run_jobs is not None
+        return runs_again and shape.jobs <= explained and _is_simulated(shape.run)
 
     def _belongs(self, shape: Shape) -> bool:
         """Whether a run that could not be shrunk shows only the bugs whose commits are known."""
-        if not shape.cells <= self.passed:
+        if not shape.jobs <= self.passed:
             return False
-        if len(shape.cells) >= PASSED_MIN:
+        if len(shape.jobs) >= PASSED_MIN:
             return True
         with self._copy() as versions:
             return any(versions[i].also_causes(commit, shape.run) for commit, i in self.left_out.items())
@@ -244,7 +244,7 @@ class Tracer:
             for finding in self.findings
             if finding.run is not None and finding.fingerprint in self.explained
         ]
-        # A cell without a verdict may also hide a bug. Such a cell has no run folder, so use the run folder of a cell
+        # A job without a verdict may also hide a bug. Such a job has no run folder, so use the run folder of a job
         # with the same configuration and another seed.
         failed += [
             finding._replace(seed=seed)
@@ -252,15 +252,15 @@ class Tracer:
             for configuration, seed in self.unknown
             if configuration == finding.configuration
         ]
-        folders = {finding.cell: Path(finding.run or "") for finding in failed}
+        folders = {finding.job: Path(finding.run or "") for finding in failed}
         while failed := self._remaining(failed, runs):
             for shape, cause in self._causes(_shapes(failed, runs), pool):
-                # These cells failed even without the commits in `left_out`, so another commit is the cause.
+                # These jobs failed even without the commits in `left_out`, so another commit is the cause.
                 commits = tuple(commit for commit in cause.commits if commit not in self.left_out)
                 if cause.inherited or not commits:
                     continue
-                cell = next(f.cell for f in shape.findings if f.run == str(shape.run.parent))
-                kept = folders[cell] / f"{shape.run.name}-{commits[0].id}"
+                job = next(f.job for f in shape.findings if f.run == str(shape.run.parent))
+                kept = folders[job] / f"{shape.run.name}-{commits[0].id}"
                 with suppress(OSError):  # a full disk must not prevent the summary of the night
                     shutil.rmtree(kept, ignore_errors=True)  # an interrupted search may have left it
                     shutil.move(shape.run, kept)
@@ -325,24 +325,24 @@ class Tracer:
         return found
 
     def _remaining(self, failed: Sequence[Finding], runs: Path) -> list[Finding]:
-        """Runs failed cells again without the commits that cause their failures. Returns the failures that remain.
+        """Runs failed jobs again without the commits that cause their failures. Returns the failures that remain.
 
         Writes the new run folders into `runs`. Returns an empty list, without running anything, if no further guilty
         commit was found since the previous call.
         """
         new = self.proved - self.left_out.keys()
         found = {commit: series for commit, series in self.suspects.items() if commit in new}
-        if not found or self.search.run_cells is None:
+        if not found or self.search.run_jobs is None:
             return []
         self.left_out |= found
         self.suspects.clear()  # what remains has another cause
-        cells = dict(islice(_simulated(failed), CELLS_MAX))
-        self.search.tell(f"running {len(cells)} cells again without {', '.join(c.id for c in self.left_out)}")
+        jobs = dict(islice(_simulated(failed), JOBS_MAX))
+        self.search.tell(f"running {len(jobs)} jobs again without {', '.join(c.id for c in self.left_out)}")
         remaining: list[Finding] = []
         with self._copy() as copies:
             versions = copies[max(self.left_out.values())]
-            running = self.search.run_cells(
-                Queue([*cells]),
+            running = self.search.run_jobs(
+                Queue([*jobs]),
                 self.search.workers,
                 runs=str(runs),
                 attempts_max=1,
@@ -354,9 +354,9 @@ class Tracer:
             # The changes of one commit may conflict with those of another.
             with suppress(subprocess.CalledProcessError, ClusterLost), without, closing(running):
                 for result in running:
-                    finding, answer = cells[result.cell], result.answer
+                    finding, answer = jobs[result.job], result.answer
                     if answer.verdict is Valid.VALID:
-                        self.passed.add(finding.cell)
+                        self.passed.add(finding.job)
                     elif answer.verdict is Valid.INVALID:
                         shown = answer.fingerprints
                         remaining += [finding._replace(fingerprint=f, run=answer.folder) for f in shown]
@@ -367,16 +367,16 @@ def _is_simulated(run: Path) -> bool:
     return results.read_run(run).settings.world == "sim"
 
 
-def _simulated(failed: Iterable[Finding]) -> Iterator[tuple[Cell, Finding]]:
-    """Yields the failed cells that ran in the simulator, each with one of its failures. Sorts the cells by seed, so
+def _simulated(failed: Iterable[Finding]) -> Iterator[tuple[Job, Finding]]:
+    """Yields the failed jobs that ran in the simulator, each with one of its failures. Sorts the jobs by seed, so
     that the first ones have different configurations.
     """
-    findings = {f.cell: f for f in sorted(failed, key=lambda f: (f.seed, f.configuration))}
+    findings = {f.job: f for f in sorted(failed, key=lambda f: (f.seed, f.configuration))}
     for finding in findings.values():
         with suppress(UsageError):  # the run folder is damaged or was deleted
             settings = results.read_run(Path(finding.run or "")).settings
             if settings.world == "sim":
-                yield Cell(msgspec.structs.replace(settings, seed=finding.seed)), finding
+                yield Job(msgspec.structs.replace(settings, seed=finding.seed)), finding
 
 
 def _is_inherited(versions: Sequence[Versions], run: Path, since: str, without: Sequence[str]) -> bool | None:
@@ -411,8 +411,8 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
     for finding in findings:
         if finding.run is None:
             continue
-        cell = folder / run_name(finding.run)
-        run = showing(cell).get(finding.fingerprint)
+        job = folder / run_name(finding.run)
+        run = showing(job).get(finding.fingerprint)
         if run is not None and (run / run_files.SCHEDULE).is_file():
             try:
                 schedule = schedules.load_schedule(run / run_files.SCHEDULE)
@@ -420,9 +420,9 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
                 continue  # a damaged file must not prevent the summary of the night
             kinds = sorted(small_runs.kinds(schedule))
             similar[run.name, *kinds].append((len(schedule.events), run, finding))
-        elif (cell / run_files.SCHEDULE).is_file() and not _is_simulated(cell):
+        elif (job / run_files.SCHEDULE).is_file() and not _is_simulated(job):
             # On real nodes, a failure may appear too rarely to be shrunk. In this case, use the complete run.
-            similar[(finding.fingerprint,)].append((sys.maxsize, cell, finding))
+            similar[(finding.fingerprint,)].append((sys.maxsize, job, finding))
     shapes = [
         Shape(run, events, [finding for _, _, finding in members])
         for members in similar.values()

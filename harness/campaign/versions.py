@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 import time
@@ -23,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.harness.campaign.outcomes.database import Commit
-from sunder.harness.campaign.scheduler import RunCells
+from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.machine import scratch
 from sunder.harness.machine.processes import child_environment
@@ -56,8 +55,6 @@ latest commit that introduced the bug, even if an earlier one also introduced it
 CAUSES_MAX = 3
 """The maximum number of commits to find if several commits cause the same failure independently of each other."""
 
-
-PROMISES = "store/promises.py"
 
 CHECKS = "checkers"
 """The folder of the checkers. A commit that changes only this folder made the failure visible, but did not cause it."""
@@ -106,10 +103,10 @@ class Search(NamedTuple):
     and the value as text."""
     workers: int = 1
     """The number of searches that run at once."""
-    run_cells: RunCells | None = None
-    """Runs failed cells again. If this is None, the search does not look for bugs that are hidden by other bugs."""
+    run_jobs: RunJobs | None = None
+    """Runs failed jobs again. If this is None, the search does not look for bugs that are hidden by other bugs."""
     branches: int = 0
-    """The campaign's setting of this name. Cells that are compared with the commit `since` run with it too."""
+    """The campaign's setting of this name. Jobs that are compared with the commit `since` run with it too."""
     replay: Repeats | None = None
     """A function that repeats simulated runs, for example on other machines. By default, this machine repeats them."""
     go_on: Callable[[], bool] = lambda: True
@@ -180,19 +177,13 @@ class Versions:
         Raises CalledProcessError if the changes to take out conflict with later ones, or if the commit is missing, for
         example because the clone is shallow.
         """
-        # The simulator imports promises.py from every version of the store, so add this file to versions that do not
-        # have it yet.
-        promises = self.copy / PROMISES
         try:
             self.git("checkout", "--quiet", "--force", "--detach", f"{commit}^0")
             for other in without:
                 self._take_out(other)
-            if promises.parent.is_dir() and not promises.exists():
-                shutil.copy(top() / PROMISES, promises)
             yield
         finally:
             self.git("reset", "--quiet", "--hard")
-            self.git("clean", "--quiet", "--force", "--", PROMISES)
 
     def _take_out(self, commit: str) -> None:
         """Reverts the changes of a commit in the copy. Raises CalledProcessError if they conflict with later changes."""

@@ -1,4 +1,4 @@
-"""A worker process of a campaign: runs jobs and returns their results. All its jobs have the same planted bug."""
+"""A worker process of a campaign: runs requests and returns their results. All its requests have the same planted bug."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ are always kept.
 """
 
 
-class Job(msgspec.Struct, frozen=True, kw_only=True):
-    """A cell to run.
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """A job to run.
 
-    `runs` is the directory for its run folder, if any. `twice` says when to run the cell a second time and compare the
+    `runs` is the directory for its run folder, if any. `twice` says when to run the job a second time and compare the
     results. True means always, False means only if it fails, and None means never. Only the simulator can repeat runs.
 
     `branches` says how many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`).
 
-    If `failure` is the run folder of an earlier cell, the worker shrinks this failure instead of running a cell.
+    If `failure` is the run folder of an earlier job, the worker shrinks this failure instead of running a job.
     """
 
     settings: Settings
@@ -55,7 +55,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a job.
+    """The result of a request.
 
     `events` is the length of the history. `again` is the result of a second run: `same`, or the first difference. It is
     None if there was no second run.
@@ -69,7 +69,7 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     trace: str | None = None
     folder: str | None = None
     archive: bytes = b""
-    """The run folder as a ZIP archive, if the cell ran on another machine."""
+    """The run folder as a ZIP archive, if the job ran on another machine."""
     error: str = ""
     again: str | None = None
     outages: dict[str, float] = {}
@@ -78,28 +78,28 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the replicas agreed after the last heal, and after how many seconds. If they never did, the time for which
     they were watched."""
     situations: dict[str, bool] = {}
-    """The situations that should occur at least once in a night, and whether each occurred in this cell."""
+    """The situations that should occur at least once in a night, and whether each occurred in this job."""
 
 
 def work(
-    job: Job,
+    request: Request,
     execute: Any,
     second: SecondProcess | None = None,
     rare: RareMoments | None = None,
 ) -> Answer:
-    """Runs one cell. Exceptions become harness errors.
+    """Runs one job. Exceptions become harness errors.
 
-    `second` is the process that repeats the run if the job asks for it. `rare` continues a valid run from a rare moment
+    `second` is the process that repeats the run if the request asks for it. `rare` continues a valid run from a rare moment
     with other seeds. If one of these new runs fails, the answer describes the new run.
     """
-    settings = job.settings
+    settings = request.settings
     began = time.monotonic()
     recording: Recording | None = None
     try:
-        if job.runs is not None and settings.world != "sim":
-            recording = Recording.begin(settings, campaign=job.runs)
+        if request.runs is not None and settings.world != "sim":
+            recording = Recording.begin(settings, campaign=request.runs)
         outcome: Outcome = execute(settings, folder=recording and recording.folder)
-        if rare is not None and (found := rare.failing_branch(settings, outcome, job.branches, execute)):
+        if rare is not None and (found := rare.failing_branch(settings, outcome, request.branches, execute)):
             settings, outcome = found
             if recording is not None:
                 recording.settings = settings
@@ -116,13 +116,13 @@ def work(
         )
     error = results.traceback_of(outcome.verdicts)
     again: str | None = None
-    repeats = job.twice or (job.twice is False and outcome.verdict in KEPT)
+    repeats = request.twice or (request.twice is False and outcome.verdict in KEPT)
     if second is not None and outcome.trace and repeats:
         again = second.compare(outcome, settings)
         outcome = outcome if again == SAME else add_verdict(outcome, again)
     try:
-        if job.runs is not None and recording is None and outcome.verdict in KEPT:
-            recording = Recording.begin(settings, campaign=job.runs)
+        if request.runs is not None and recording is None and outcome.verdict in KEPT:
+            recording = Recording.begin(settings, campaign=request.runs)
         if recording is not None:
             recording.save_all(outcome)
             error = "\n".join(filter(None, (error, *recording.problems)))
@@ -169,33 +169,33 @@ def situations(outcome: Outcome) -> dict[str, bool]:
 
 
 def may_shrink(settings: Settings, answer: Answer) -> bool:
-    """Returns whether to shrink a cell's failures. Shrinking would take too long in the emulated machine."""
+    """Returns whether to shrink a job's failures. Shrinking would take too long in the emulated machine."""
     kept = answer.folder is not None and Path(answer.folder).is_dir()
     failed = answer.verdict is Valid.INVALID and kept and answer.again in (None, SAME)
     return failed and settings.world != "vm" and settings.mutant is None
 
 
-def answering(execute_name: str) -> Callable[[Job], Answer]:
-    """Loads everything that a job needs, and returns the function that runs a job."""
+def answering(execute_name: str) -> Callable[[Request], Answer]:
+    """Loads everything that a request needs, and returns the function that runs a request."""
     execute = pkgutil.resolve_name(execute_name)
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
     second, shrinker, rare = SecondProcess(execute_name), Shrinker(), RareMoments()
 
-    def answer(job: Job) -> Answer:
+    def answer(request: Request) -> Answer:
         # Simulated runs are short, so it is faster to collect garbage only once, after the run.
-        (gc.disable if job.settings.world == "sim" else gc.enable)()
-        if job.failure is not None:
+        (gc.disable if request.settings.world == "sim" else gc.enable)()
+        if request.failure is not None:
             try:
-                shrinker.shrink(Path(job.failure), job.settings)
+                shrinker.shrink(Path(request.failure), request.settings)
             except Exception as problem:
                 return Answer(verdict=Valid.HARNESS_ERROR, message=str(problem), error=traceback.format_exc())
             return Answer(verdict=Valid.UNKNOWN, message="")
-        return work(job, execute, second, rare)
+        return work(request, execute, second, rare)
 
     return answer
 
 
 if __name__ == "__main__":
     exit_with_parent()
-    serve_parent(Job, lambda: answering(sys.argv[1]))
+    serve_parent(Request, lambda: answering(sys.argv[1]))

@@ -32,7 +32,7 @@ COMMANDS = {
     "bugs": ("bugs", "List the open bugs of a campaign, and assign or mute them."),
     "serve": ("serve", "Browse runs and campaigns in a web browser."),
     "new": ("new", "Create a workload, nemesis, checker or system of your own."),
-    "try": ("trial", "Check a database of your own and its client."),
+    "try": ("smoke_test", "Check a database of your own and its client."),
     "docs": ("docs", "Read the documentation."),
     "doctor": ("doctor", "Show which faults work on this machine."),
     "image": ("doctor", "Build the image that containers run."),

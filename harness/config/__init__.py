@@ -1,1 +1,1 @@
-"""Settings, options and standard combinations."""
+"""Settings, options and standard presets."""

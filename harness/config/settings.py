@@ -52,9 +52,7 @@ class Help(msgspec.Struct, frozen=True):
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of a run. `configuration.resolve` collects and checks them."""
 
-    combination: Annotated[
-        str | None, Help("start from a standard combination of settings", by_file=True)
-    ] = None
+    preset: Annotated[str | None, Help("start from a standard preset", by_file=True)] = None
     system: Annotated[str, Help("database to test", by_file=True)] = BUILT_IN
     options: Annotated[
         tuple[tuple[str, str | int | float | bool], ...],
@@ -206,4 +204,4 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def title(self) -> str:
         """The run's name in paths and headers."""
         system = "" if self.system == BUILT_IN else f"{self.system}-"
-        return self.combination or f"{system}{self.workload.replace(',', '+')}"
+        return self.preset or f"{system}{self.workload.replace(',', '+')}"

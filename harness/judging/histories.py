@@ -47,7 +47,7 @@ class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
     """What a read of nil from a register means: a value of NIL_READS."""
     isolation: str = ""
     """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
-    the level that the system promised. If it promised none, this is the strictest level for transactions and registers, and
+    the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
     `ordered-sequential` for other objects."""
 
 
@@ -215,7 +215,7 @@ def _at_level(found: Reading, level: str) -> Reading:
     if "transactions" not in guarantees:
         return _at_consistency(found, level)
     if level == "linearizable":
-        level = levels.STRICTEST  # the same promise, for transactions
+        level = levels.STRICTEST  # the same guarantee, for transactions
     if level not in levels.LEVELS:
         raise UsageError(
             f"{level} is not an isolation level for transactions: use one of {', '.join(levels.LEVELS)}"
@@ -225,8 +225,8 @@ def _at_level(found: Reading, level: str) -> Reading:
         raise UsageError(
             f"the history does not say when transactions began and ended, so {level} cannot be judged: choose a weaker level"
         )
-    terms = msgspec.to_builtins(msgspec.structs.replace(guarantee, level=level), builtin_types=())
-    history = _with_guarantees(found.history, {**guarantees, "transactions": terms})
+    parameters = msgspec.to_builtins(msgspec.structs.replace(guarantee, level=level), builtin_types=())
+    history = _with_guarantees(found.history, {**guarantees, "transactions": parameters})
     return msgspec.structs.replace(found, history=history)
 
 
@@ -244,8 +244,8 @@ def _at_consistency(found: Reading, level: str) -> Reading:
         raise UsageError(
             f"the history has no object that can be judged at the level {level}: leave out --isolation"
         )
-    terms = {name: {**guaranteed(found.history, name), "consistency": level} for name in judged}
-    history = _with_guarantees(found.history, {**guarantees, **terms})
+    parameters = {name: {**guaranteed(found.history, name), "consistency": level} for name in judged}
+    history = _with_guarantees(found.history, {**guarantees, **parameters})
     other = found.other and _at_consistency(found.other, level)
     return msgspec.structs.replace(found, history=history, other=other)
 

@@ -73,15 +73,15 @@ def with_obligations(header: Header, *, is_run: bool = True) -> Header:
 
 
 def with_checkers(header: Header, chosen: Sequence[str]) -> Header:
-    """Makes the checkers that the user names count, even if the database does not promise what they judge.
+    """Makes the checkers that the user names count, even if the database does not guarantee what they judge.
 
     Waives the other guarantees about data. The obligations that every run has remain, such as those of nodes and faults.
     """
     must_exist(chosen)
     if not chosen:
         return header
-    unpromised = [name for name in chosen if not header.guarantees.get(name)]
-    more = {name: usual for name in unpromised if (usual := usual_guarantee(name))}
+    undeclared = [name for name in chosen if not header.guarantees.get(name)]
+    more = {name: usual for name in undeclared if (usual := usual_guarantee(name))}
     named = [each for name in chosen for each in proved_by(name, header)]
     left_out = [
         name for name in header.obligations if checker_of(name) not in (*chosen, *registry.OF_EVERY_SYSTEM)
@@ -126,19 +126,19 @@ def _suited(header: Header) -> list[str]:
     workload = WORKLOADS.get(header.workload)
     built_in = header.system == BUILT_IN
     if workload is None:
-        listed = [*registry.PROMISES, *(name for name in registry.CHECKERS if name in header.guarantees)]
+        listed = [*registry.GUARANTEES, *(name for name in registry.CHECKERS if name in header.guarantees)]
     else:
         # Other databases declare guarantees only for this workload, so all of them count.
-        judgeable = set[str]() if built_in else registry.PROMISES.keys() - also_read(workload.checkers)
-        promised = [name for name in header.guarantees if name in judgeable]
-        listed = [*workload.checkers, *promised]
+        judgeable = set[str]() if built_in else registry.GUARANTEES.keys() - also_read(workload.checkers)
+        guaranteed = [name for name in header.guarantees if name in judgeable]
+        listed = [*workload.checkers, *guaranteed]
     return [
         name
         for name in dict.fromkeys(listed)
         if name in header.guarantees
-        or name not in registry.PROMISES
+        or name not in registry.GUARANTEES
         or isinstance(workload, PassThrough)
-        or (name not in registry.WHERE_PROMISED if built_in else name in registry.OF_EVERY_SYSTEM)
+        or (name not in registry.WHERE_GUARANTEED if built_in else name in registry.OF_EVERY_SYSTEM)
     ]
 
 
@@ -147,8 +147,8 @@ def _needed(history: History) -> list[str]:
     header = history.header
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
     measuring = [*header.checkers] or [*_suited(header), *["outages"] * bool(header.families)]
-    # The simulator records a promise of the store only if it was broken.
-    broken = ["promises"] if not header.checkers and history.observed("promise") else []
+    # The simulator records an invariant of the store only if it was broken.
+    broken = ["invariants"] if not header.checkers and history.observed("invariant") else []
     return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]
 
 

@@ -48,7 +48,7 @@ class Patch(msgspec.Struct, frozen=True):
 class Mutant(msgspec.Struct, frozen=True, kw_only=True):
     """A planted bug.
 
-    `mirrors` names the real bug that it imitates. `combination` is the combination of settings that exposes it.
+    `mirrors` names the real bug that it imitates. `preset` is the preset that exposes it.
     `seen_by` lists the checkers that should report it. The list is empty if most nightly runs miss the bug.
     """
 
@@ -56,7 +56,7 @@ class Mutant(msgspec.Struct, frozen=True, kw_only=True):
     description: str
     mirrors: str
     patches: tuple[Patch, ...]
-    combination: str
+    preset: str
     seen_by: tuple[str, ...]
     seed: int = 1
     """A seed that finds the bug. The tests begin with it to save time."""

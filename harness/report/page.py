@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from sunder.checkers.health.faults import faults_not_injected
-from sunder.checkers.registry import PROMISES
+from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.report import agreement, client_operations, costs, coverage, sections
@@ -185,13 +185,13 @@ def _verdict(
 
 
 def _cause(run: RunData, results: Results, broken: Sequence[Verdict]) -> Iterator[Markup]:
-    """Says which promise was broken, when, during which faults, and why if this is known. Also names one anomaly of
+    """Says which guarantee was broken, when, during which faults, and why if this is known. Also names one anomaly of
     each other kind.
 
-    `broken` contains the verdicts of the checkers that found a broken promise.
+    `broken` contains the verdicts of the checkers that found a broken guarantee.
     """
-    if promise := PROMISES.get(broken[0].checker):
-        yield el("p", el("b", "Broken promise: "), f"{promise}.")
+    if guarantee := GUARANTEES.get(broken[0].checker):
+        yield el("p", el("b", "Broken guarantee: "), f"{guarantee}.")
     first = broken[0].anomalies[0]
     if when := _when(run, first):
         yield el("p", el("b", "When: "), f"{when}.")

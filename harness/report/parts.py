@@ -46,7 +46,7 @@ def icon(verdict: str) -> Markup:
 
 
 def tone(v: Verdict) -> str:
-    """Returns the name of a verdict's icon and colour, or `measured` if the system does not promise the guarantee."""
+    """Returns the name of a verdict's icon and colour, or `measured` if the system does not guarantee the guarantee."""
     return str(v.valid) if v.judged else "measured"
 
 

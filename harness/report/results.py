@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from sunder.checkers.obligations import LOSSES, Decision, Obligation
-from sunder.checkers.registry import PROMISES
+from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import LOST, PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.config.settings import BUILT_IN, Settings, UsageError
 from sunder.harness.judging import run_files
@@ -96,7 +96,7 @@ def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
     ['cart/lost/redis', 'durability/too-few-copies', 'siblings/unresolved', 'sessions/stale-read']
     """
     checker, kind = f"{fingerprint}/".split("/")[:2]
-    place = [*PROMISES].index(checker) if checker in PROMISES else len(PROMISES)
+    place = [*GUARANTEES].index(checker) if checker in GUARANTEES else len(GUARANTEES)
     return kind not in LOST, checker not in LOSSES, checker not in (ALARMS, "crashes"), place
 
 

@@ -9,7 +9,7 @@ import msgspec
 import yaml
 
 from sunder.checkers.obligations import Obligation, Status
-from sunder.checkers.registry import PROMISES
+from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.config import yaml_text
@@ -55,8 +55,8 @@ def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]]) -> Markup:
         omitted = sum({v.checker: v.more for v, _ in shown if v.judged}.values())
         number = f"{len(judged)} of {len(judged) + omitted:,}" if omitted else f"{len(judged)}"
         lead = f"{number} anomalies, the worst first. Each consists of a few operations that cannot all be correct."
-    not_promised = "These anomalies break no obligation that counts, so they do not affect the verdict."
-    return join(_folded("Witness", lead, judged), _folded("Measured anomalies", not_promised, measured))
+    not_guaranteed = "These anomalies break no obligation that counts, so they do not affect the verdict."
+    return join(_folded("Witness", lead, judged), _folded("Measured anomalies", not_guaranteed, measured))
 
 
 def _folded(title: str, lead: str, anomalies: Sequence[Markup]) -> Markup:
@@ -331,7 +331,7 @@ def obligations(found: Sequence[Obligation]) -> Markup:
 
 def checkers(verdicts: Sequence[Verdict]) -> Markup:
     """Shows the result and the evidence of every checker."""
-    lead = "Each checker tests one promise of the system. Click a checker to see its evidence."
+    lead = "Each checker tests one guarantee of the system. Click a checker to see its evidence."
     return titled_section(
         "Checkers", lead if verdicts else "No checker has judged this history.", *map(_checker, verdicts)
     )
@@ -367,7 +367,7 @@ def _checker(v: Verdict) -> Markup:
             icon(tone(v)),
             el("span", v.checker, class_="title"),
             el("span", tone(v).replace("-", " "), class_="outcome"),
-            el("span", format_message(v.reason or PROMISES.get(v.checker, "")), class_="reason"),
+            el("span", format_message(v.reason or GUARANTEES.get(v.checker, "")), class_="reason"),
         ),
         el("div", *(parts or [el("p", "No evidence was recorded.", class_="hint")]), class_="inside"),
         class_=f"checker tone-{tone(v)}",

@@ -246,7 +246,7 @@ def _fewer(units: Callable[[], Sequence[Any]], drop: Callable[[Sequence[Any]], b
 
 
 def guesses(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Schedule]:
-    """Yields small parts of the schedule that may be enough to cause the anomaly, the most promising first.
+    """Yields small parts of the schedule that may be enough to cause the anomaly, the most likely first.
 
     The first guesses contain only a few operations on one key and a single fault, because most bugs need no more.
     """

@@ -30,14 +30,14 @@ READERS = 8
 """The number of reads that run at the same time through one node."""
 
 PATIENCE_NS = 8_000_000_000
-"""How long to wait for agreement after all nodes are back, even if the database does not promise it."""
+"""How long to wait for agreement after all nodes are back, even if the database does not guarantee it."""
 
 PAUSE_NS_MIN = 50_000_000
 PAUSE_SHARE = 0.05
 """The pause between two rounds, as a share of the time so far. It decides how exact the convergence time is."""
 
 CONFIRMATIONS = 2
-"""If agreement is promised, the number of rounds in a row in which the nodes must agree on a key."""
+"""If agreement is guaranteed, the number of rounds in a row in which the nodes must agree on a key."""
 
 CONFIRMATIONS_AFTER_DIFFERENCE = 8
 """The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
@@ -90,7 +90,7 @@ class Comparison:
         self._world = world = session.world
         self._began_ns = world.now_ns()
         self._recovered_ns: int | None = None
-        self._guarantees = guarantees = session.system.guarantees()
+        self._guarantees = guarantees = session.system.build_guarantees()
         judged = {*filter(guarantees.get, guarantees), *(session.test.settings.checkers or ())}
         self._judges_losses = "lost_writes" in judged and guarantees.get("lost_writes") != UNORDERED
         self._is_judged = self._judges_losses or "convergence" in judged
@@ -139,9 +139,9 @@ class Comparison:
     def _end_ns(self) -> float:
         if self._recovered_ns is None:
             return float("inf")
-        terms: Mapping[str, Any] = self._guarantees.get("convergence") or {}
+        parameters: Mapping[str, Any] = self._guarantees.get("convergence") or {}
         # Continue a little after the limit, because only a difference after the limit proves a violation.
-        allowed_ns = max(self._session.test.recovery_ns, terms.get("seconds_max", 0) * 1.2e9)
+        allowed_ns = max(self._session.test.recovery_ns, parameters.get("seconds_max", 0) * 1.2e9)
         return max(self._recovered_ns + PATIENCE_NS, self._began_ns + allowed_ns * self._is_judged)
 
     async def _find_serving_nodes(self) -> None:

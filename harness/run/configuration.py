@@ -1,4 +1,4 @@
-"""Makes the settings of a run from flags, environment variables, files and combinations, and checks them.
+"""Makes the settings of a run from flags, environment variables, files and presets, and checks them.
 
 Each source becomes a dict with the key of each setting, such as `nemesis_interval`, and its value. `resolve` merges
 these dicts and makes `Settings` from them. `written` and `flags` convert `Settings` back.
@@ -14,7 +14,7 @@ import msgspec
 
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.config import options
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import BUILT_IN, PLUGGABLE, Settings, UsageError, World, unknown
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -30,7 +30,7 @@ from sunder.workloads.several import Several, overlap
 from sunder.workloads.workload import Options
 
 OPTIONS = options.options_of(Settings)
-"""Every setting that users can write. Don't change their order: the ids of campaign cells depend on it."""
+"""Every setting that users can write. Don't change their order: the ids of campaign jobs depend on it."""
 
 BY_KEY = {o.key: o for o in OPTIONS}
 
@@ -41,7 +41,7 @@ OTHER_VARIABLES = ("VARIANT", "PARENT", "NO_DOCKER", "PLUGINS", "REQUIRE_DOCKER"
 """Environment variables that are not settings. Their names are listed without the prefix SUNDER_."""
 
 REGISTRIES: dict[str, Mapping[str, Any]] = {
-    "combination": COMBINATIONS,
+    "preset": PRESETS,
     "system": SYSTEMS,
     "workload": WORKLOADS,
     "nemesis": ChainMap(NEMESES, cast("dict[str, Any]", FAMILY)),
@@ -126,8 +126,8 @@ def resolve(
 ) -> Settings:
     """Makes settings from all sources and checks them. Raises UsageError if they cannot be used.
 
-    Flags have priority, followed by the environment, the file, the combination and the defaults. If a mutant is given
-    without a combination, workload or nemesis, uses the combination that exposes this mutant.
+    Flags have priority, followed by the environment, the file, the preset and the defaults. If a mutant is given
+    without a preset, workload or nemesis, uses the preset that exposes this mutant.
     """
     given = merged(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
     rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in given}
@@ -146,21 +146,21 @@ def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
     Raises UsageError if a name is unknown.
     """
     chosen = dict(chosen)
-    if chosen.get("mutant") is not None and not {"combination", "workload", "nemesis"} & chosen.keys():
+    if chosen.get("mutant") is not None and not {"preset", "workload", "nemesis"} & chosen.keys():
         must_exist("mutant", chosen["mutant"])
-        chosen["combination"] = MUTANTS[chosen["mutant"]].combination
+        chosen["preset"] = MUTANTS[chosen["mutant"]].preset
     if chosen.get("faults") is not None and "nemesis" not in chosen:
         chosen["nemesis"] = fault_schedule.families(fault_schedule.parse(chosen["faults"]))
     if chosen.get("workload") is not None:
         chosen.setdefault("system", usual_system(chosen["workload"]))
     if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
         chosen.setdefault("world", "kubernetes")
-    usual = defaults(*(chosen.get(key) for key in ("combination", "world", "system")))
+    usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
     return merged(usual, chosen)
 
 
-def defaults(combination: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
-    """Returns the default settings for a combination or system. Raises UsageError if a name is unknown.
+def defaults(preset: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
+    """Returns the default settings for a preset or system. Raises UsageError if a name is unknown.
 
     Leaves out fault families that the system does not support.
     """
@@ -174,9 +174,9 @@ def defaults(combination: str | None, world: str | None, system: str | None = No
             values["world"] = "docker"
         values["nemesis_interval"] = found.nemesis_interval_seconds
         excluded = found.excluded_faults
-    if combination is not None:
-        must_exist("combination", combination)
-        own = read(COMBINATIONS[combination].settings, f"the combination {combination}")
+    if preset is not None:
+        must_exist("preset", preset)
+        own = read(PRESETS[preset].settings, f"the preset {preset}")
         tested = own.get("system", BUILT_IN)
         own["options"] = fitting(own.get("options", ()), tested, world) if system in (None, tested) else ()
         values |= own
@@ -244,8 +244,8 @@ def placeholders(keys: Iterable[str]) -> list[str]:
 
 def check_names(s: Settings) -> None:
     """Raises UsageError if the settings name something unknown, such as a plugin that is not loaded."""
-    # The combination may be unknown, because a saved run uses only its name, as the title of the run.
-    for kind in [kind for kind in REGISTRIES if kind != "combination"]:
+    # The preset may be unknown, because a saved run uses only its name, as the title of the run.
+    for kind in [kind for kind in REGISTRIES if kind != "preset"]:
         names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
         for name in (names,) if isinstance(names, str) else names:
             must_exist(kind, name)
@@ -319,7 +319,7 @@ def _problems(s: Settings) -> Iterator[str]:
 
 def system_of(mutant: str) -> str:
     """Returns the name of the system in which the bug is planted."""
-    return COMBINATIONS[MUTANTS[mutant].combination].settings.get("system", BUILT_IN)
+    return PRESETS[MUTANTS[mutant].preset].settings.get("system", BUILT_IN)
 
 
 def problems_on_this_machine(s: Settings) -> Iterator[str]:
@@ -361,12 +361,10 @@ def values(s: Settings) -> dict[str, Any]:
 def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
     """Returns the options of the system as users write them.
 
-    Leaves out options with default values, unless the combination changes them or `also` names them.
+    Leaves out options with default values, unless the preset changes them or `also` names them.
     """
     known = options_of_system(s.system) or {}
-    combined = (
-        COMBINATIONS[s.combination].settings.get("options", {}) if s.combination in COMBINATIONS else ()
-    )
+    combined = PRESETS[s.preset].settings.get("options", {}) if s.preset in PRESETS else ()
     values = {name: known[name].default for name in (*combined, *also) if name in known} | dict(s.options)
     return {name: known[name].form.write(v) if name in known else v for name, v in sorted(values.items())}
 
@@ -383,13 +381,13 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
     Keys and options in `also` always get a flag, so that environment variables cannot change them.
     """
     always = set(also)
-    if s.mutant is not None and s.combination is None:
+    if s.mutant is not None and s.preset is None:
         # Always include --workload. Without it, the option for the planted bug also sets the workload and other
         # settings.
         always.add("workload")
     # The system is unknown if it comes from a plugin that is not loaded.
     known = s.system in SYSTEMS
-    usual = settings_of(defaults(s.combination, s.world, s.system if known else None))
+    usual = settings_of(defaults(s.preset, s.world, s.system if known else None))
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
     words: list[str] = []

@@ -65,7 +65,7 @@ class Observation:
 
     def start(self) -> None:
         session = self._session
-        if "properties" in session.system.guarantees():
+        if "properties" in session.system.build_guarantees():
             self._watching = [
                 session.world.spawn(
                     session.system.watch_properties(node, partial(self._record_call, node)),
@@ -100,8 +100,8 @@ class Observation:
         """Gives properties that still fail some time, because a node may have just returned. Returns the absent nodes."""
         world = self._session.world
         end_ns, absent = world.now_ns() + PROPERTIES_NS_MAX, await world.absent()
-        promised = self._session.system.guarantees()["properties"]
-        names = [*promised.get("always", ()), *promised.get("grows", ())]
+        guaranteed = self._session.system.build_guarantees()["properties"]
+        names = [*guaranteed.get("always", ()), *guaranteed.get("grows", ())]
         healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
         while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
             await world.sleep(OBSERVE_EVERY_NS)

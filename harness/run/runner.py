@@ -52,7 +52,7 @@ async def live(session: Session) -> None:
     async with session.running_nodes():
         await preload(session)
 
-        # Clients send operations, and the nemesis injects the planned faults. Even now, the database must keep its promises.
+        # Clients send operations, and the nemesis injects the planned faults. Even now, the database must keep its guarantees.
         session.recorder.begin("safety")
         record_formation(session)
         observation.start()

@@ -131,8 +131,8 @@ def opened(
 ) -> Session:
     """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults."""
     settings, draw = test.settings, Draws(test.seed)
-    promised = SYSTEMS[settings.system](settings)
-    system, world = started or (promised, build_world(settings, test.seed, folder, promised))
+    guaranteed = SYSTEMS[settings.system](settings)
+    system, world = started or (guaranteed, build_world(settings, test.seed, folder, guaranteed))
     supports = {family: system.supports(family) or world.support(family) for family in test.families}
     if test.schedule is None:
         must_be_possible(world, supports)
@@ -144,14 +144,14 @@ def opened(
         workload=settings.workload,
         seed=test.seed,
         nodes=world.nodes,
-        # Take the guarantees from `promised`, which has all settings of this run. `system` may lack some of them.
-        guarantees=promised.guarantees()
+        # Take the guarantees from `guaranteed`, which has all settings of this run. `system` may lack some of them.
+        guarantees=guaranteed.build_guarantees()
         | ({"outages": {"seconds_max": limit}} if limit else {})
         | ({"preload": True} if settings.preload_mb else {}),
         families=test.families,
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=configuration.recorded(settings, system.drawn),
-        waived=dict(promised.waived),
+        waived=dict(guaranteed.waived),
     )
     header = with_waivers(
         with_checkers(with_obligations(header), settings.checkers or ()), settings.waive or ()
@@ -159,8 +159,8 @@ def opened(
     journal = MemoryJournal(header) if folder is None else Journal(folder / "history.jsonl", header)
     recorder = Recorder(journal, world.now_ns)
     if isinstance(world, SimWorld):
-        world.promises.report = lambda broken: recorder.observe(
-            "promise", msgspec.to_builtins(broken), broken.key, broken.node
+        world.invariants.report = lambda broken: recorder.observe(
+            "invariant", msgspec.to_builtins(broken), broken.key, broken.node
         )
     inspector = Inspector(probes(system, world, PROBE), world, recorder)
     current = {LEADER: lambda: system.leader_now or "", LAST: lambda: recorder.answered}

@@ -1,4 +1,4 @@
-"""`sunder.System`: how to run a database of your own, and what it promises (docs/guides/your-database.md)."""
+"""`sunder.System`: how to run a database of your own, and what it guarantees (docs/guides/your-database.md)."""
 
 from __future__ import annotations
 
@@ -130,12 +130,12 @@ class _FromClient:
             if (needed := methods_of(workload)) and all(hasattr(client, method) for method in needed)
         ]
         # The first workload is the default: the user's own model, or `register`.
-        found.sort(key=lambda name: (name not in MODELS, owner.lacks_promise(name), name != "register"))
+        found.sort(key=lambda name: (name not in MODELS, owner.lacks_guarantee(name), name != "register"))
         return tuple(found)
 
 
 class System(system.System):
-    """A database under test: where its nodes come from, and what it promises.
+    """A database under test: where its nodes come from, and what it guarantees.
 
     Set one of `image`, `compose` or `packages`, unless the command line names running containers or hosts. The clients
     are instances of the class in the same file that derives from `sunder.Client`.
@@ -163,24 +163,24 @@ class System(system.System):
     """
     data_mb: ClassVar[int] = 1024
     """The size of the directory `data`, which is kept in memory."""
-    promises: ClassVar[Mapping[str, Any]] = {}
+    guarantees: ClassVar[Mapping[str, Any]] = {}
     """The consistency or isolation level for each workload, such as `{"append": "serializable"}`.
 
-    Registers are linearizable by default. They can also promise several weaker levels, such as
-    `{"register": "no lost writes, converges within 10 s"}`.
+    Registers are linearizable by default. They can also guarantee several weaker levels, such as
+    `{"register": "no lost writes, converges within 10 s"}`. `promises` is a second spelling of this attribute.
     """
     excluded_faults: ClassVar[Mapping[str, str]] = {}
-    """Fault families that sunder must not inject, because the database cannot keep its promises after them. Maps each
+    """Fault families that sunder must not inject, because the database cannot keep its guarantees after them. Maps each
     family to the reason."""
     joins: int = 0
     """0 if `command` describes a node of the original cluster. Otherwise, a number that is different for each join."""
     survives: ClassVar[tuple[str, ...]] = ()
-    """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the database still keeps its promises."""
+    """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the database still keeps its guarantees."""
     replicas_agree: ClassVar[bool] = False
     """Whether every node that answers a read returns the latest data, once clients have stopped writing.
 
     sunder compares the answers of all nodes after the last heal. Differences count as bugs only if this attribute is
-    True, or if a register promises to converge.
+    True, or if a register guarantees to converge.
     """
     standbys_serve: ClassVar[bool] = True
     """Whether nodes that do not lead accept connections. If this is False, a node without an open port counts as ready
@@ -406,7 +406,7 @@ class System(system.System):
             yield problem
             return
         for kind, names, known in (
-            ("workload", self.promised(), WORKLOADS),
+            ("workload", self.merge_guarantees(), WORKLOADS),
             ("fault", self.excluded_faults, FAMILIES),
             ("fault", self.survives, DAMAGES),
             ("fault", [each.fault for each in self.expected_exits], FAMILY),
@@ -457,9 +457,9 @@ class System(system.System):
         if self.settings.convergence_max_seconds and not self.compares_replicas:
             yield f"the workload {workload} has no read with which replicas could be compared: leave out --convergence-max"
         try:
-            self.guarantees()
+            self.build_guarantees()
         except ValueError as problem:
-            yield f"what {self.name} promises for {workload} is not clear: {problem}"
+            yield f"what {self.name} guarantees for {workload} is not clear: {problem}"
 
     def _problems_of_options(self) -> Iterator[str]:
         chosen = [name for name in ("release", "upgrade_to", "arguments") if getattr(self, name)]
@@ -620,17 +620,18 @@ class System(system.System):
         return ready
 
     @classmethod
-    def promised(cls) -> Mapping[str, Any]:
-        """Returns the promise for each workload. Those of the client take precedence."""
-        return {**cls.promises, **cls.client_type().promises}
+    def merge_guarantees(cls) -> Mapping[str, Any]:
+        """Returns the guarantee for each workload. Those of the client take precedence."""
+        system, client = (getattr(each, "promises", each.guarantees) for each in (cls, cls.client_type()))
+        return {**system, **client}
 
     @classmethod
-    def lacks_promise(cls, workload: str) -> bool:
-        """Whether the class must promise an isolation level before this workload can be judged."""
-        return workload not in cls.promised() and "transactions" in WORKLOADS[workload].checkers
+    def lacks_guarantee(cls, workload: str) -> bool:
+        """Whether the class must guarantee an isolation level before this workload can be judged."""
+        return workload not in cls.merge_guarantees() and "transactions" in WORKLOADS[workload].checkers
 
-    def guarantees(self) -> dict[str, Any]:
-        """Returns the promises that checkers judge. Raises ValueError if the promise for this workload is not valid."""
+    def build_guarantees(self) -> dict[str, Any]:
+        """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
         return guarantees.of(self)
 
     def connection(self, transport: Transport, node: str) -> DriverConnection:

@@ -110,8 +110,8 @@ class Client:
     """The port of the database, if its `System` does not set one."""
     timeout_seconds: ClassVar[float] = 5.0
     """The time limit for an operation. If there is no answer by then, the outcome of the operation is unknown."""
-    promises: ClassVar[Mapping[str, Any]] = {}
-    """What the database promises to this client, as in `System.promises`."""
+    guarantees: ClassVar[Mapping[str, Any]] = {}
+    """What the database guarantees to this client, as in `System.guarantees`."""
     system: ClassVar[str] = ""
     """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
     options: ClassVar[Mapping[str, Option]] = {}

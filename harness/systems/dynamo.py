@@ -1,4 +1,4 @@
-"""The built-in store as a system under test: the configuration of its nodes, its promises, and its HTTP protocol.
+"""The built-in store as a system under test: the configuration of its nodes, its guarantees, and its HTTP protocol.
 
 This module builds requests and parses responses, but does not send them.
 """
@@ -175,11 +175,11 @@ class Dynamo(System):
         )
         return msgspec.structs.replace(config, **rare_branches.constants_in_config(self.constants))
 
-    def guarantees(self) -> dict[str, Any]:
+    def build_guarantees(self) -> dict[str, Any]:
         o, settings, families = self._options, self._settings, set(self._settings.families)
-        promised: dict[str, Any] = {"availability": True, **of_nodes(self, settings.families)}
+        guaranteed: dict[str, Any] = {"availability": True, **of_nodes(self, settings.families)}
         if o.mode == "siblings":
-            promised |= {
+            guaranteed |= {
                 "lost_writes": "causal",
                 "siblings": True,
                 "resurrection": True,
@@ -188,52 +188,52 @@ class Dynamo(System):
             }
             if families <= KEEP_DISKS:
                 if settings.workload == "sessions" or self._quorums_overlap():
-                    promised["sessions"] = self._sessions()
-                promised["durability"] = {"w": o.w, "pw": o.pw}
+                    guaranteed["sessions"] = self._sessions()
+                guaranteed["durability"] = {"w": o.w, "pw": o.pw}
         else:
             # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
             # timestamp may not be the last one written.
             skewed = settings.world != "sim" or "clock" in families
-            promised["lost_writes"] = "lww-skewed" if skewed else "lww"
+            guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
             # If clocks differ and a disk is lost, a deleted value may return.
             if not skewed or not LOSE_DISKS & families:
-                promised["resurrection"] = True
-        promised["convergence"] = self._convergence()
+                guaranteed["resurrection"] = True
+        guaranteed["convergence"] = self._convergence()
         if LOSE_DISKS & families and (o.read_repair != "blocking" or o.r < o.w):
             # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
             # the set.
-            promised.pop("set_full", None)
+            guaranteed.pop("set_full", None)
         if settings.unrestricted and families & set(DESTRUCTIVE):
             for name in LOSSES:
-                promised.pop(name, None)
-        return promised
+                guaranteed.pop(name, None)
+        return guaranteed
 
     def _convergence(self) -> dict[str, Any]:
         """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
         o, settings, families = self._options, self._settings, set(self._settings.families)
-        promised: dict[str, Any] = {
+        guaranteed: dict[str, Any] = {
             "after": self._converges_after(),
             "bound_seconds": settings.recovery_time_seconds,
             "comes_to_rest": o.anti_entropy,
         }
         if o.mixed_hashes:
-            promised["same_hashes"] = False
+            guaranteed["same_hashes"] = False
         if settings.convergence_max_seconds is not None:
-            promised["seconds_max"] = settings.convergence_max_seconds
+            guaranteed["seconds_max"] = settings.convergence_max_seconds
         if o.reap_after_seconds <= settings.time_seconds + CLOCK_SKEW_SECONDS_MAX:
             # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
             # replica.
-            promised |= {"reaps": True, "comes_to_rest": False}
+            guaranteed |= {"reaps": True, "comes_to_rest": False}
         if self.converges:
-            promised["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
+            guaranteed["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
         if "membership" in families:
             # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a
             # replaced node has stored are lost.
-            promised |= {"delivery": False, "one_ring": True}
+            guaranteed |= {"delivery": False, "one_ring": True}
         if LOSE_DISKS & families:
             # Hints on a lost disk are never delivered.
-            promised["delivery"] = False
-        return promised
+            guaranteed["delivery"] = False
+        return guaranteed
 
     def _converges_after(self) -> str:
         """Returns the mechanism that makes the home replicas of a key agree.

@@ -77,7 +77,7 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
             yield from self._losses(s)
 
     def _losses(self, s: Settings) -> Iterator[str]:
-        """Yields a message if these faults would make even a correct store break its promises."""
+        """Yields a message if these faults would make even a correct store break its guarantees."""
         if {"rollback", "rot"} & set(s.families) and self.reap_after_seconds < s.time_seconds:
             yield (
                 "rollback and rot can bring back a deleted value, which looks like a new one if its tombstone was "

@@ -42,7 +42,7 @@ client may have a bug.
 REFUSAL_S = 2.0
 """A node that refuses reads for this long, and may do so by design, is a standby."""
 
-TRIAL_S = 5.0
+PROBE_S = 5.0
 """How long to wait until the node that took a marker returns it. Otherwise, the client cannot use new keys."""
 
 UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
@@ -230,7 +230,7 @@ class Formation:
     async def _await_own(self, writer: str, marker: Marker, empty: Any) -> None:
         """Raises Definite if the node that took a marker does not return it, as after an UPDATE of a missing row."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(TRIAL_S):
+            async with asyncio.timeout(PROBE_S):
                 while await self._await(writer, marker, empty) != "saw":
                     await asyncio.sleep(POLL_S)
                 return

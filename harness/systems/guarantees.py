@@ -1,4 +1,4 @@
-"""What a user's database promises, in the form that checkers judge."""
+"""What a user's database guarantees, in the form that checkers judge."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import msgspec
 
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
+    GUARANTEE_TYPES,
     HAVE_CONSISTENCY,
     SESSION_KINDS,
-    TERMS,
     CrashGuarantee,
     ExpectedExit,
 )
@@ -31,8 +31,8 @@ from sunder.workloads.several import Several
 if TYPE_CHECKING:
     from sunder.harness.systems.custom import System
 
-PROMISED = {"register": "linearizability", "set": "set_full"}
-"""The checker that judges the database's promise, for each workload where this is not the first checker."""
+CHECKER_OF = {"register": "linearizability", "set": "set_full"}
+"""The checker that judges the database's guarantee, for each workload where this is not the first checker."""
 
 REGISTERS = ("register", "cas-register")
 
@@ -40,7 +40,7 @@ ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "lineariza
 """The levels of registers that always hold a single value."""
 
 REGISTER_LEVELS = ("no-lost-writes", "converges", "eventual", *SESSION_KINDS, "session", *ONE_VALUE)
-"""What a register can promise (docs/guides/your-database.md)."""
+"""What a register can guarantee (docs/guides/your-database.md)."""
 
 SYNONYMS = {
     "convergence": "converges",
@@ -54,17 +54,17 @@ SYNONYMS = {
 
 
 def of(system: System) -> dict[str, Any]:
-    """Returns the promises that checkers judge. Raises ValueError if the promise for this workload is not valid."""
+    """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
     workload = WORKLOADS[system.settings.workload]
     if isinstance(workload, Several):
         several = [pair for part in workload.parts for pair in of(system.only(part.name)).items()]
-        return dict(several) | {checker: terms for checker, terms in several if terms}
+        return dict(several) | {checker: parameters for checker, parameters in several if parameters}
     found: dict[str, Any] = {
         "availability": True,
         "formation": True,
         **of_nodes(system, system.settings.families),
     }
-    found |= _convergence(system, promised=system.replicas_agree)
+    found |= _convergence(system, guaranteed=system.replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
     for name, each in properties_of(system.client_type()).items():
         kinds.setdefault(each.kind, {})[name] = each.description
@@ -72,23 +72,25 @@ def of(system: System) -> dict[str, Any]:
         found["properties"] = kinds
     if workload.name in MODELS:
         return found | {"linearizability": {"model": workload.name}}
-    if workload.name in REGISTERS and not isinstance(system.promised().get(workload.name), dict | bool):
+    if workload.name in REGISTERS and not isinstance(
+        system.merge_guarantees().get(workload.name), dict | bool
+    ):
         return found | _register(system)
-    checker = PROMISED.get(workload.name, workload.checkers[0])
-    found[checker] = _terms(system, checker)
-    if workload.name == "set" and system.promised().keys().isdisjoint({"set", "register"}):
+    checker = CHECKER_OF.get(workload.name, workload.checkers[0])
+    found[checker] = _build_guarantee(system, checker)
+    if workload.name == "set" and system.merge_guarantees().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
 
 
 def of_nodes(system: AnySystem, families: Sequence[str]) -> dict[str, Any]:
-    """Returns what every system promises about its processes and logs in a run with these faults."""
+    """Returns what every system guarantees about its processes and logs in a run with these faults."""
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
-    terms = CrashGuarantee(
+    parameters = CrashGuarantee(
         expected=tuple(each for each in system.expected_exits if each.fault in families),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
-    return {"logs": True, "crashes": msgspec.to_builtins(terms) or True}
+    return {"logs": True, "crashes": msgspec.to_builtins(parameters) or True}
 
 
 def problem_of_exits(system: System) -> str:
@@ -119,29 +121,31 @@ def needs_short_lived_keys(system: System) -> bool:
     )
 
 
-def _convergence(system: System, *, promised: bool, seconds_max: float | None = None) -> dict[str, Any]:
-    """Returns the guarantee for `convergence`. Without a promise or a limit, differences are only measured."""
+def _convergence(system: System, *, guaranteed: bool, seconds_max: float | None = None) -> dict[str, Any]:
+    """Returns the guarantee for `convergence`. Without a guarantee or a limit, differences are only measured."""
     seconds_max = system.settings.convergence_max_seconds or seconds_max
     if not system.compares_replicas:
         return {}
     limit = {"seconds_max": seconds_max} if seconds_max else {}
-    return {"convergence": {"after": "replication", **limit} if promised or limit else False}
+    return {"convergence": {"after": "replication", **limit} if guaranteed or limit else False}
 
 
 def _register(system: System) -> dict[str, Any]:
-    """Returns the guarantees of a register. Raises ValueError if its promise is not valid."""
+    """Returns the guarantees of a register. Raises ValueError if its guarantee is not valid."""
     siblings = takes_context(system.client_type(), "write")
-    given = system.promised().get(system.settings.workload, "eventual" if siblings else "linearizable")
+    given = system.merge_guarantees().get(
+        system.settings.workload, "eventual" if siblings else "linearizable"
+    )
     levels, seconds_max = register_levels(given)
     if siblings and system.settings.workload != "register":
         raise ValueError("`write` takes a context, so the database keeps siblings: use --workload register")
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
-            "promise `eventual`, and perhaps `session`"
+            "guarantee `eventual`, and perhaps `session`"
         )
     converges = system.replicas_agree or bool(levels & {"converges", "eventual"})
-    found = _convergence(system, promised=converges, seconds_max=seconds_max)
+    found = _convergence(system, guaranteed=converges, seconds_max=seconds_max)
     if levels & {"regular", "linearizable"}:
         found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
     if levels & {"sequential", "ordered-sequential"}:
@@ -159,16 +163,16 @@ def _register(system: System) -> dict[str, Any]:
     return found
 
 
-def register_levels(promise: Any) -> tuple[set[str], float | None]:
-    """Returns the levels in the promise of a register, and its limit for the convergence time in seconds.
+def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
+    """Returns the levels in the guarantee of a register, and its limit for the convergence time in seconds.
 
-    Raises ValueError if the promise is not valid.
+    Raises ValueError if the guarantee is not valid.
 
     >>> levels, seconds = register_levels("No lost writes, converges within 10 s")
     >>> sorted(levels), seconds
     (['converges', 'no-lost-writes'], 10.0)
     """
-    parts = cast("list[Any]", promise) if isinstance(promise, list | tuple | set) else [promise]
+    parts = cast("list[Any]", guarantee) if isinstance(guarantee, list | tuple | set) else [guarantee]
     levels, seconds_max = set[str](), None
     for part in re.split(r",(?: *and\b)?|\band\b", ",".join(map(str, parts)).lower()):
         words, limited, time = part.partition("within")
@@ -189,33 +193,33 @@ def register_levels(promise: Any) -> tuple[set[str], float | None]:
     return levels, seconds_max
 
 
-def _terms(system: System, checker: str) -> Any:
-    # If the user has declared no promise, reads of counters and banks may be stale, but one order of all operations
+def _build_guarantee(system: System, checker: str) -> Any:
+    # If the user has declared no guarantee, reads of counters and banks may be stale, but one order of all operations
     # must explain all results.
     usual = "ordered-sequential" if checker in ("counter", "bank") else True
-    given = system.promised().get(system.settings.workload, usual)
+    given = system.merge_guarantees().get(system.settings.workload, usual)
     named: dict[str, Any] = {"linearizable": True, "fifo": {"order": "fifo"}}
     if checker in HAVE_CONSISTENCY:
         named |= {level: {"consistency": level} for level in CONSISTENCY_LEVELS}
-    terms = named.get(given, given) if isinstance(given, str) else given
+    parameters = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
-    if system.lacks_promise(system.settings.workload):
-        level = (
-            f'add `promises = {{"{system.settings.workload}": LEVEL}}` to a class derived from sunder.System'
-        )
+    if system.lacks_guarantee(system.settings.workload):
+        level = f'add `guarantees = {{"{system.settings.workload}": LEVEL}}` to a class derived from sunder.System'
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
-    if terms is False:
+    if parameters is False:
         raise ValueError(
             f'False would judge nothing; to leave it out, add `waived = {{"{checker}": REASON}}`'
         )
-    if isinstance(terms, dict) and isinstance(usual, str):
-        # Other terms must not weaken the usual level.
-        own: dict[str, Any] = {"consistency": usual} | cast("dict[str, Any]", terms)
+    if isinstance(parameters, dict) and isinstance(usual, str):
+        # Other parameters must not weaken the usual level.
+        own: dict[str, Any] = {"consistency": usual} | cast("dict[str, Any]", parameters)
         # Before an eventual counter has converged, any read may miss acknowledged additions.
-        terms = {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
+        parameters = (
+            {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
+        )
     try:
-        return msgspec.to_builtins(msgspec.convert(terms, TERMS[checker]))
+        return msgspec.to_builtins(msgspec.convert(parameters, GUARANTEE_TYPES[checker]))
     except msgspec.ValidationError:
         raise ValueError(
-            f"{given!r} is unknown; use {', '.join(levels)}, or the terms of the checker {checker} (see `sunder docs checkers`)"
+            f"{given!r} is unknown; use {', '.join(levels)}, or the parameters of the checker {checker} (see `sunder docs checkers`)"
         ) from None

@@ -1,4 +1,4 @@
-"""The interface of a system under test: how to run its nodes, what it promises, and how clients talk to it."""
+"""The interface of a system under test: how to run its nodes, what it guarantees, and how clients talk to it."""
 
 from __future__ import annotations
 
@@ -118,8 +118,8 @@ class System(Protocol):
         """Returns a context manager that stays open during a run. The built-in store uses it to change its constants."""
         return nullcontext()
 
-    def guarantees(self) -> dict[str, Any]:
-        """Returns what the system promises. Checkers judge only these promises (docs/reference/checkers.md)."""
+    def build_guarantees(self) -> dict[str, Any]:
+        """Returns what the system guarantees. Checkers judge only these guarantees (docs/reference/checkers.md)."""
         ...
 
     def connection(self, transport: Transport, node: str) -> Connection | Operations:

@@ -38,12 +38,12 @@ NEEDS: dict[str, tuple[str, ...]] = {
     "lock": ("snapshot", "repeatable-read", "serializable", "strict-serializable"),
     "write_skew": ("repeatable-read", "serializable", "strict-serializable"),
 }
-"""The isolation levels at which txdb promises what each checker tests."""
+"""The isolation levels at which txdb guarantees what each checker tests."""
 
 
 class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
     isolation: Annotated[Isolation, Help("how txdb isolates its transactions")] = "strict-serializable"
-    promised_isolation: Annotated[
+    guaranteed_isolation: Annotated[
         Literal["same", Isolation],
         Help("isolation level that the checkers judge; `same` means the value of `isolation`"),
     ] = "same"
@@ -119,17 +119,17 @@ class Txdb(System):
         terms = {node.term: name for name, node in self._nodes.items() if node.leads}
         return terms[max(terms)] if terms else ""
 
-    def guarantees(self) -> dict[str, Any]:
-        promised = self._options.promised_isolation
-        level = self._options.isolation if promised == "same" else promised
-        promises = {
+    def build_guarantees(self) -> dict[str, Any]:
+        guaranteed = self._options.guaranteed_isolation
+        level = self._options.isolation if guaranteed == "same" else guaranteed
+        guarantees = {
             "availability": True,
             **of_nodes(self, ()),
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
         judging = WORKLOADS[self._settings.workload].checkers
-        return {name: terms for name, terms in promises.items() if name in (*judging, *also_read(judging))}
+        return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
 
     def connection(self, transport: Transport, node: str) -> TxdbConnection:
         return TxdbConnection(transport, node)

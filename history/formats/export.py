@@ -124,8 +124,10 @@ def _only_registers(ops: list[Operation]) -> None:
 
 def _elements(history: History, ops: list[Operation]) -> Exported:
     read = next((o.value for o in ops if o.type == "ok" and o.f == "read"), None)
-    promised = history.header.guarantees
-    counts = "counter" in promised and "set_full" not in promised if read is None else isinstance(read, int)
+    guaranteed = history.header.guarantees
+    counts = (
+        "counter" in guaranteed and "set_full" not in guaranteed if read is None else isinstance(read, int)
+    )
 
     spelt = _spelling()
 
@@ -136,7 +138,7 @@ def _elements(history: History, ops: list[Operation]) -> Exported:
             return None
         return o.value if counts or o.value is None else Vector(spelt(v) for v in o.value)
 
-    of: Any = promised.get("counter" if counts else "set_full")
+    of: Any = guaranteed.get("counter" if counts else "set_full")
     reads: Any = cast("dict[str, Any]", of).get("reads") if isinstance(of, dict) else None
     if counts:
         model = "pn-counter" if reads == "final" else "counter"

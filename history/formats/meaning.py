@@ -150,9 +150,9 @@ def _with_versions(chosen: Model, events: Events, dropped: set[str]) -> Model:
 
 
 def _guessed(chosen: Model, events: Events) -> Model:
-    """Weakens the guarantee of a guessed model, because the operations do not show what the database promises.
+    """Weakens the guarantee of a guessed model, because the operations do not show what the database guarantees.
 
-    Counters become `eventual`, because many counters promise no order of their reads. A bank without transfers becomes
+    Counters become `eventual`, because many counters guarantee no order of their reads. A bank without transfers becomes
     `eventual` too, because the transfers may be missing from the history.
     """
     weaker = {"counter": "eventual", "bank": "ordered-sequential"}

@@ -242,7 +242,7 @@ _IDS = {"generate": Operation("generate", result=scalar)}
 _OLD = {"preloaded": True, "unread": "valid"}
 _FINAL = {"reads": "final"}
 _ORDERED = {"consistency": "ordered-sequential"}
-"""The guarantee to judge if nothing is known about the database's promises. Reads may be stale, but a single order of
+"""The guarantee to judge if nothing is known about the database's guarantees. Reads may be stale, but a single order of
 all operations must explain all answers."""
 _FIFO = {"order": "fifo"}
 

@@ -1,5 +1,5 @@
 # The newest etcd in the emulated machine, where the seed also decides when threads are interrupted. etcd.yaml says how to
-# install the release. No run showed a broken promise. To repeat the hunt:
+# install the release. No run showed a broken guarantee. To repeat the hunt:
 #
 #   sunder campaign etcd-vm.yaml --option release=etcd-3.7.4
 name: hunt-etcd-vm

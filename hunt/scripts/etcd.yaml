@@ -1,4 +1,4 @@
-# No run of this file showed a broken promise of etcd 3.7.4. To repeat the hunt:
+# No run of this file showed a broken guarantee of etcd 3.7.4. To repeat the hunt:
 #
 #   mkdir etcd-3.7.4 && cd etcd-3.7.4 && go mod init etcd && go get go.etcd.io/etcd/server/v3@v3.7.4
 #   go build -o etcd go.etcd.io/etcd/server/v3 && cd ..

@@ -76,7 +76,7 @@ class Ignite(sunder.System):
         sunder.ExpectedExit(fault, "SEGMENTED", after_seconds=30)
         for fault in ("partition", "network", "pause", "throttle")
     )
-    promises = {"append": "strict-serializable"}
+    guarantees = {"append": "strict-serializable"}
     backups = sunder.option("number of backup copies of each partition", 2)
     persistence = sunder.option("whether data is stored on disk", "false", "true")
     failure_detection_ms = sunder.option("time until a silent node counts as failed", 3000)

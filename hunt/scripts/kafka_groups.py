@@ -13,7 +13,7 @@ from sunder.harness.systems.databases import kafka
 
 
 class KafkaGroups(kafka.Kafka):
-    promises = {"queue": {"delivery": "at-least-once"}}
+    guarantees = {"queue": {"delivery": "at-least-once"}}
 
     def files(self, node, nodes):
         quick = "group.consumer.min.session.timeout.ms=3000\ngroup.consumer.session.timeout.ms=6000\n"

@@ -31,7 +31,7 @@ group.share.session.timeout.ms=6000
 
 
 class KafkaShares(kafka.Kafka):
-    promises = {"queue": {"delivery": "at-least-once"}}
+    guarantees = {"queue": {"delivery": "at-least-once"}}
 
     def files(self, node, nodes):
         return {name: text + SETTINGS for name, text in super().files(node, nodes).items()}

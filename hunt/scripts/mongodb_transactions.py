@@ -13,7 +13,7 @@ ALREADY_INITIALIZED = 23
 class MongoTransactions(sunder.System):
     packages = ("libcurl4",)
     port = 27017
-    promises = {"append": "snapshot-isolation"}
+    guarantees = {"append": "snapshot-isolation"}
 
     def command(self, node, nodes):
         return f"exec mongod --replSet sunder --bind_ip_all --port {node.port} --dbpath {self.data} --wiredTigerCacheSizeGB 0.25"

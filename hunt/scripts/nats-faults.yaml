@@ -2,7 +2,7 @@
 #
 #   sunder campaign nats-faults.yaml --plugin nats_batches.py --option release=nats-2.15.4
 #
-# No run showed a broken promise. Some were unknown, for example because the faults followed each other faster than NATS elects a leader.
+# No run showed a broken guarantee. Some were unknown, for example because the faults followed each other faster than NATS elects a leader.
 name: nats-faults
 workers: 1
 retries: 0

@@ -14,7 +14,7 @@ NO_MESSAGE = 10037
 
 
 class NatsStreams(nats.Nats):
-    promises = {"append": "strict-serializable"}
+    guarantees = {"append": "strict-serializable"}
 
     async def formed(self, cluster):
         client = await cluster.connect()

@@ -16,7 +16,7 @@ EXISTS = 10058
 
 
 class NatsQueues(nats.Nats):
-    promises = {"queue": {"delivery": "at-least-once"}}
+    guarantees = {"queue": {"delivery": "at-least-once"}}
     shape = sunder.option(
         "what kind of queue: `sourced` is a work queue whose messages move to another one",
         "workqueue",

@@ -12,7 +12,7 @@ from typing import Any
 
 from sunder.store.api import traced
 from sunder.store.config import Config
-from sunder.store.promises import Promise
+from sunder.store.invariants import Invariant
 from sunder.store.server.disk import RealDisk
 from sunder.store.server.peers import RealNetwork
 
@@ -68,7 +68,7 @@ class RealRuntime:
         sys.stderr.write(f"{stamp}.{int(now % 1 * 1000):03d}Z {self.node} {text}\n")
         sys.stderr.flush()
 
-    def promised(self, promise: Promise) -> None:
+    def check_invariant(self, invariant: Invariant) -> None:
         pass  # a node cannot see what the others store
 
     def halt(self, reason: str) -> None:

@@ -1,10 +1,10 @@
-"""Runs a campaign of many very short cells, and shows the memory of its processes.
+"""Runs a campaign of many very short jobs, and shows the memory of its processes.
 
-    python tests/benchmarks/bench_campaign.py [CELLS] [WORKERS] [BUDGET]
+    python tests/benchmarks/bench_campaign.py [JOBS] [WORKERS] [BUDGET]
 
-The cells are as short as possible, so that the costs of the campaign itself become visible. Each worker has a second
-process, in which it repeats some of the cells. The output contains the resident memory of the controller, of the largest
-worker, and of the largest second process. BUDGET is a time such as 50m, after which no cell begins. All files are written
+The jobs are as short as possible, so that the costs of the campaign itself become visible. Each worker has a second
+process, in which it repeats some of the jobs. The output contains the resident memory of the controller, of the largest
+worker, and of the largest second process. BUDGET is a time such as 50m, after which no job begins. All files are written
 to a temporary folder, which is removed at the end.
 """
 
@@ -60,8 +60,8 @@ def tree(pid: int, depth: int = 0) -> Iterator[Process]:
         yield from tree(int(child), depth + 1)
 
 
-def measure(cells: int, workers: int, budget: str, runs: Path) -> None:
-    (runs / "many.yaml").write_text(CAMPAIGN % (cells // 2))
+def measure(jobs: int, workers: int, budget: str, runs: Path) -> None:
+    (runs / "many.yaml").write_text(CAMPAIGN % (jobs // 2))
     began = time.monotonic()
     campaign = subprocess.Popen(
         [
@@ -76,7 +76,7 @@ def measure(cells: int, workers: int, budget: str, runs: Path) -> None:
     cpu: dict[int, float] = {}
     told, done, peak = -1, 0, 0.0
     print(
-        f"{'cells':>9} {'controller MB':>14} {'worker MB':>10} {'child MB':>8} {'cells/s':>8} {'CPU ms/cell':>12}"
+        f"{'jobs':>9} {'controller MB':>14} {'worker MB':>10} {'child MB':>8} {'jobs/s':>8} {'CPU ms/job':>12}"
     )
     while campaign.poll() is None:
         time.sleep(0.5)
@@ -87,9 +87,9 @@ def measure(cells: int, workers: int, budget: str, runs: Path) -> None:
             continue
         with closing(sqlite3.connect(folder / DATABASE)) as outcomes:
             ((done,),) = outcomes.execute("SELECT count(*) FROM result")
-        if done * ROWS // cells <= told:
+        if done * ROWS // jobs <= told:
             continue
-        told = done * ROWS // cells
+        told = done * ROWS // jobs
         large = [max((p.resident_mb for p in seen if p.depth == depth), default=0.0) for depth in range(3)]
         rate, each = done / (time.monotonic() - began), 1_000 * sum(cpu.values()) / max(done, 1)
         print(
@@ -102,10 +102,10 @@ def measure(cells: int, workers: int, budget: str, runs: Path) -> None:
     files = {path.name: path.stat().st_size / 1e6 for path in folder.iterdir() if path.is_file()}
     folders = sum(1 for path in folder.iterdir() if path.is_dir())
     print(
-        f"{done:,} cells in {seconds:.0f} s (exit code {campaign.returncode}): {done / seconds:.1f} a second on {workers} workers"
+        f"{done:,} jobs in {seconds:.0f} s (exit code {campaign.returncode}): {done / seconds:.1f} a second on {workers} workers"
     )
     print(
-        f"CPU {1_000 * sum(cpu.values()) / done:.1f} ms per cell; the controller used at most {peak:.1f} MB, including the summary"
+        f"CPU {1_000 * sum(cpu.values()) / done:.1f} ms per job; the controller used at most {peak:.1f} MB, including the summary"
     )
     print(
         f"{folders} folders of runs; "

@@ -1,9 +1,9 @@
-"""Measures how much CPU time a campaign needs for each cell, in addition to the run itself.
+"""Measures how much CPU time a campaign needs for each job, in addition to the run itself.
 
-    python tests/benchmarks/bench_cluster.py [CELLS] [ROUNDS]
+    python tests/benchmarks/bench_cluster.py [JOBS] [ROUNDS]
 
 Compares local worker processes with Dask. Also measures the costs from which the overhead of a campaign with 1,000
-workers can be estimated. CPU seconds hardly change on a busy machine, but cells per second do.
+workers can be estimated. CPU seconds hardly change on a busy machine, but jobs per second do.
 """
 
 from __future__ import annotations
@@ -30,27 +30,27 @@ from sunder.harness.campaign import batch, config  # noqa: E402
 from sunder.harness.campaign import dask as cluster  # noqa: E402
 from sunder.harness.campaign import scheduler as schedulers  # noqa: E402
 from sunder.harness.campaign.campaign import Campaign  # noqa: E402
-from sunder.harness.campaign.cells import Cell, CellResult  # noqa: E402
+from sunder.harness.campaign.jobs import Job, JobResult  # noqa: E402
 from sunder.harness.campaign.outcomes.database import Outcomes  # noqa: E402
-from sunder.harness.campaign.pool import Pool, run_cells  # noqa: E402
+from sunder.harness.campaign.pool import Pool, run_jobs  # noqa: E402
 from sunder.harness.campaign.queue import Queue  # noqa: E402
-from sunder.harness.campaign.scheduler import RunCells  # noqa: E402
-from sunder.harness.campaign.worker import Job  # noqa: E402
+from sunder.harness.campaign.scheduler import RunJobs  # noqa: E402
+from sunder.harness.campaign.worker import Request  # noqa: E402
 from sunder.harness.run.configuration import resolve  # noqa: E402
 
 FAKE = "fake_runner:run"
 IDLE_SECONDS = 5.0
 LONG = 200
-SHORT = {"combination": "quiet", "time": "0.2s", "recovery_time": "1s"}
+SHORT = {"preset": "quiet", "time": "0.2s", "recovery_time": "1s"}
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """The costs of one cell in milliseconds. `wall` is wall-clock time. The others are CPU time: in the process that
-    runs the cell, in the campaign's process, in Dask's scheduler, and in Dask's workers.
+    """The costs of one job in milliseconds. `wall` is wall-clock time. The others are CPU time: in the process that
+    runs the job, in the campaign's process, in Dask's scheduler, and in Dask's workers.
     """
 
     wall: float
-    cell: float
+    job: float
     campaign: float
     scheduler: float = 0.0
     workers: float = 0.0
@@ -61,19 +61,19 @@ class Cost(msgspec.Struct, frozen=True):
 
 
 class Way(msgspec.Struct, frozen=True):
-    """One way to run cells. `dask` lists the processes of Dask, if it is used."""
+    """One way to run jobs. `dask` lists the processes of Dask, if it is used."""
 
     name: str
-    run: Callable[[list[Cell]], Iterable[CellResult]]
+    run: Callable[[list[Job]], Iterable[JobResult]]
     dask: list[subprocess.Popen[bytes]] = []
-    run_cells: RunCells = run_cells
+    run_jobs: RunJobs = run_jobs
 
     def cost(self, first: int, count: int) -> Cost:
-        list(self.run(cells(first + count, 4)))  # restarts processes that have ended while idle
+        list(self.run(jobs(first + count, 4)))  # restarts processes that have ended while idle
         running = [os.getpid(), *(process.pid for process in self.dask)]
         hosts = [child for process in running for child in children(process) if child not in running]
         before, began = [[cpu(p) for p in group] for group in (hosts, running)], time.perf_counter()
-        assert sum(1 for _ in self.run(cells(first, count))) == count
+        assert sum(1 for _ in self.run(jobs(first, count))) == count
         wall = time.perf_counter() - began
         taken = [
             [1_000 * (cpu(p) - was) / count for p, was in zip(group, old, strict=True)]
@@ -83,8 +83,8 @@ class Way(msgspec.Struct, frozen=True):
         return Cost(1_000 * wall / count, sum(taken[0]), campaign, sum(dask[:1]), sum(dask[1:]))
 
 
-def cells(first: int, count: int) -> list[Cell]:
-    return [Cell(resolve({**SHORT, "seed": first + n})) for n in range(count)]
+def jobs(first: int, count: int) -> list[Job]:
+    return [Job(resolve({**SHORT, "seed": first + n})) for n in range(count)]
 
 
 def cpu(process: int) -> float:
@@ -103,7 +103,7 @@ def children(process: int) -> list[int]:
 
 
 def ways(stack: ExitStack, folder: Path) -> Iterator[Way]:
-    """Yields each way to run cells, after starting its processes."""
+    """Yields each way to run jobs, after starting its processes."""
     how: dict[str, Any] = {"execute": schedulers.EXECUTE, "attempts_max": 1}
     for count in (1, 2):
         dask: Machines = stack.enter_context(
@@ -111,7 +111,7 @@ def ways(stack: ExitStack, folder: Path) -> Iterator[Way]:
         )
         for _ in range(count):
             dask.worker()
-        by_dask = stack.enter_context(cluster.connected(dask.address, print)).run_cells
+        by_dask = stack.enter_context(cluster.connected(dask.address, print)).run_jobs
         yield Way(
             f"{count} by Dask",
             lambda these, by_dask=by_dask: by_dask(Queue(these), None, **how),
@@ -121,7 +121,7 @@ def ways(stack: ExitStack, folder: Path) -> Iterator[Way]:
     for count in (1, 2):
         pool = stack.enter_context(closing(Pool(queue=Queue(), size=count, **how)))
 
-        def local(these: list[Cell], pool: Pool = pool) -> Iterator[CellResult]:
+        def local(these: list[Job], pool: Pool = pool) -> Iterator[JobResult]:
             pool.queue = Queue(these)
             return pool.results()
 
@@ -135,24 +135,24 @@ def main(count: int, rounds: int) -> None:
         for number in range(rounds):
             for way in every:
                 seen[way.name].append(way.cost(1_000 * (number + 1), count))
-        print(f"{rounds} rounds of {count} cells for each way, alternating: median (minimum to maximum)")
+        print(f"{rounds} rounds of {count} jobs for each way, alternating: median (minimum to maximum)")
         for name, found in seen.items():
             print(
-                f"{name:10} {spread([1_000 / c.wall for c in found])} cells/s; "
-                f"ms of CPU per cell: {spread([c.cell for c in found])} for the run itself,"
+                f"{name:10} {spread([1_000 / c.wall for c in found])} jobs/s; "
+                f"ms of CPU per job: {spread([c.job for c in found])} for the run itself,"
                 f" {spread([c.beside for c in found], 2)} for everything else (campaign {spread([c.campaign for c in found], 2)},"
                 f" scheduler {spread([c.scheduler for c in found], 2)}, Dask workers {spread([c.workers for c in found], 2)})"
             )
         for number in (1, 2):
             ours, theirs = seen[f"{number} local"], seen[f"{number} by Dask"]
-            for what in ("wall", "cell"):
+            for what in ("wall", "job"):
                 ratios = [getattr(a, what) / getattr(b, what) for a, b in zip(ours, theirs, strict=True)]
                 print(f"{number} local workers compared with {number} by Dask, {what}: {spread(ratios, 2)}")
         estimate(every[1], Path(folder))
 
 
 def estimate(way: Way, folder: Path) -> None:
-    """Measures the costs of batches and of single cells, with cells that do nothing."""
+    """Measures the costs of batches and of single jobs, with jobs that do nothing."""
     dask = [os.getpid(), *(process.pid for process in way.dask)]
     before = [cpu(p) for p in dask]
     time.sleep(IDLE_SECONDS)
@@ -160,11 +160,11 @@ def estimate(way: Way, folder: Path) -> None:
     print(f"idle, ms of CPU per second: scheduler {1_000 * idle[1]:.0f}, a Dask worker {1_000 * idle[2]:.0f}")
 
     schedulers.EXECUTE = FAKE
-    usual = cluster.CELLS_MAX, cluster.BATCH_SECONDS
-    cluster.BATCH_SECONDS = 1_000.0  # a batch ends only when it has its maximum number of cells
+    usual = cluster.JOBS_MAX, cluster.BATCH_SECONDS
+    cluster.BATCH_SECONDS = 1_000.0  # a batch ends only when it has its maximum number of jobs
     costs: dict[int, list[float]] = {}
     for size, seeds in ((1, 204), (LONG, 1_200)):
-        cluster.CELLS_MAX = size
+        cluster.JOBS_MAX = size
         # Use only seeds for which the fake runner returns `valid`, such as 101 to 106 and 201 to 206.
         plan = config.plan(
             {"seeds": [f"{100 * n + 1}..{100 * n + 6}" for n in range(seeds // 6)], "again": 0},
@@ -172,7 +172,7 @@ def estimate(way: Way, folder: Path) -> None:
             source="bench",
             runs=str(folder),
         )
-        with closing(Campaign(plan, resume=False, run_cells=way.run_cells)) as night:
+        with closing(Campaign(plan, resume=False, run_jobs=way.run_jobs)) as night:
             before, began = [cpu(p) for p in dask], time.perf_counter()
             assert sum(1 for _ in night.results()) == seeds
             wall = time.perf_counter() - began
@@ -180,32 +180,30 @@ def estimate(way: Way, folder: Path) -> None:
             1_000 * (cpu(p) - was - rest * wall) / seeds
             for p, was, rest in zip(dask, before, idle, strict=True)
         ]
-    cluster.CELLS_MAX, cluster.BATCH_SECONDS = usual
+    cluster.JOBS_MAX, cluster.BATCH_SECONDS = usual
     campaign, scheduler, *workers = costs[1]
     print(
-        f"a batch of one cell, ms of CPU: {campaign:.2f} campaign, {scheduler:.2f} scheduler, {sum(workers):.2f} worker"
+        f"a batch of one job, ms of CPU: {campaign:.2f} campaign, {scheduler:.2f} scheduler, {sum(workers):.2f} worker"
     )
     campaign, scheduler, *workers = costs[LONG]
     print(
-        f"a cell in batches of {LONG}, ms of CPU: {campaign:.2f} campaign, {scheduler:.2f} scheduler, {sum(workers):.2f} worker"
+        f"a job in batches of {LONG}, ms of CPU: {campaign:.2f} campaign, {scheduler:.2f} scheduler, {sum(workers):.2f} worker"
     )
 
-    results = list(way.run(cells(900_000, 50)))
-    rows = [msgspec.structs.replace(r, cell=c) for r, c in zip(results * 40, cells(0, 2_000), strict=True)]
+    results = list(way.run(jobs(900_000, 50)))
+    rows = [msgspec.structs.replace(r, job=c) for r, c in zip(results * 40, jobs(0, 2_000), strict=True)]
     with closing(Outcomes(folder / "rows.sqlite")) as outcomes:
         night = outcomes.begin("2026-01-01", None, len(rows))
         began = time.process_time()
         for row in rows:
             outcomes.record(night, row)
         print(f"of which writing a row to SQLite: {1_000 * (time.process_time() - began) / len(rows):.2f} ms")
-    sent = [Job(settings=r.cell.settings) for r in results]
+    sent = [Request(settings=r.job.settings) for r in results]
     there, back = (
         len(batch.pack(sent)) / len(results),
         len(batch.pack([r.answer for r in results])) / len(results),
     )
-    print(
-        f"bytes per cell in a batch of {len(results)}: {there:.0f} sent to the worker, {back:.0f} sent back"
-    )
+    print(f"bytes per job in a batch of {len(results)}: {there:.0f} sent to the worker, {back:.0f} sent back")
 
 
 def spread(values: list[float], digits: int = 1) -> str:

@@ -230,15 +230,15 @@ def too_few_homes_hold_it(history: History) -> Iterator[Case]:
 
 def overlap(history: History, one: Operation, two: Operation) -> bool:
     """Whether the two requests must have reached a common home replica."""
-    promised = history.header.guarantees["sessions"]
+    guaranteed = history.header.guarantees["sessions"]
 
     def reach(o: Operation) -> int:
         names = ("r", "pr") if o.f == "get" else ("w", "pw")
-        asked = [o.invoke.meta.get(name, promised[name]) for name in names]
+        asked = [o.invoke.meta.get(name, guaranteed[name]) for name in names]
         everybody = o.invoke.meta.get("final")
-        return promised["n"] if everybody else max(asked) if promised["strict"] else asked[1]
+        return guaranteed["n"] if everybody else max(asked) if guaranteed["strict"] else asked[1]
 
-    return reach(one) + reach(two) > promised["n"]
+    return reach(one) + reach(two) > guaranteed["n"]
 
 
 def a_client_does_not_read_its_own_write(history: History) -> Iterator[Case]:

@@ -30,8 +30,8 @@ def _expected(found: Found, undecided: bool) -> Expected:
 
 def options(history: History, checker: str) -> dict[str, Any]:
     """Returns the options of the guarantee that this checker judges."""
-    promised: Any = history.header.guarantees.get(checker)
-    return promised if isinstance(promised, dict) else {}
+    guaranteed: Any = history.header.guarantees.get(checker)
+    return guaranteed if isinstance(guaranteed, dict) else {}
 
 
 # The version graph.
@@ -427,13 +427,13 @@ def sessions(history: History) -> Expected:
 def convergence(history: History) -> Expected:
     if _reused(history):
         return NOTHING_KNOWN
-    promise = options(history, "convergence")
+    guarantee = options(history, "convergence")
     lww = str(history.header.guarantees.get("lost_writes") or "").startswith("lww")
     found: Found = set()
     undecided = False
     homes = _homes(history)
     after, quiet = _replicas(history, "read"), _replicas(history, "quiet")
-    terms = promise.get("after", "full-read")
+    terms = guarantee.get("after", "full-read")
     if terms in ("full-read", "handoff", "anti-entropy"):
         name = "read" if terms == "full-read" else "quiet"
         after = after if terms == "full-read" else quiet
@@ -448,7 +448,7 @@ def convergence(history: History) -> Expected:
             for n in nodes:
                 ids = set(after[n].value.get(key, []))
                 tombstone = key in (after[n].meta.get("deleted") or [])
-                reaped = bool(promise.get("reaps")) and not ids
+                reaped = bool(guarantee.get("reaps")) and not ids
                 held.append((ids - gone, tombstone and not gone and not reaped))
             if any(h != held[0] for h in held) and not (terms == "handoff" and _truncated(history, key)):
                 tried = terms == "full-read" and any(
@@ -461,22 +461,24 @@ def convergence(history: History) -> Expected:
     else:
         undecided = not quiet
     ends = _hints(history, "quiet")
-    for target, key, id in _hinted(history) if promise.get("delivery", True) else ():
-        kind = _fate(history, target, key, id, quiet, ends, lww, promise)
+    for target, key, id in _hinted(history) if guarantee.get("delivery", True) else ():
+        kind = _fate(history, target, key, id, quiet, ends, lww, guarantee)
         undecided = undecided or kind == "undecided"
         if kind not in ("undecided", "delivered"):
             found.add((kind, key, target))
     settled = [o for o in history.nemesis if o.f == "settle-ring" and o.type == "ok"]
-    if promise.get("one_ring") and settled and not settled[-1].value["verified"]:
+    if guarantee.get("one_ring") and settled and not settled[-1].value["verified"]:
         found.add(("ring-unsettled", None, None))
-    if promise.get("comes_to_rest"):
+    if guarantee.get("comes_to_rest"):
         looks = history.observed("exchanged", "rest")
         nodes = {o.node for o in looks}
         own = [[o.value for o in looks if o.node == node] for node in nodes]
         sent = [sum(turn) for turn in zip(*own, strict=False)]
         if len(sent) > 2 and sent == sorted(set(sent)):
             found.add(("restless", None, None))
-    if promise.get("digests_seconds") is not None and _digests_differ(history, promise["digests_seconds"]):
+    if guarantee.get("digests_seconds") is not None and _digests_differ(
+        history, guarantee["digests_seconds"]
+    ):
         found.add(("digests-differ", None, None))
     return _expected(found, undecided)
 
@@ -520,9 +522,9 @@ def _fate(
     quiet: dict[str | None, Operation],
     ends: dict[str | None, Operation],
     lww: bool,
-    promise: Any,
+    guarantee: Any,
 ) -> str:
-    bound_seconds, reaps = promise.get("bound_seconds"), bool(promise.get("reaps"))
+    bound_seconds, reaps = guarantee.get("bound_seconds"), bool(guarantee.get("reaps"))
 
     def shows(o: Operation) -> bool:
         return any(t == target and k == key and id in ids for t, k, ids in o.value)

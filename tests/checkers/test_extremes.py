@@ -15,7 +15,7 @@ from sunder.harness.cli.main import call
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
-PROMISED: dict[str, Any] = {
+CHECKER_OF: dict[str, Any] = {
     "lost_writes": "causal", "siblings": True, "resurrection": True, "availability": True, "causal": "siblings",
     "convergence": {"after": "full-read", "bound_seconds": 30}, "durability": {"w": 2, "pw": 0},
     "sessions": {"n": 3, "r": 2, "w": 2, "pr": 2, "pw": 2}, "linearizability": True, "set_full": True, "cart": True,
@@ -44,7 +44,7 @@ def judged(events: Iterable[Op], times: Iterable[int] = ()) -> dict[str, Verdict
     timed = list(events)
     for i, time in enumerate(times):
         timed[i] = msgspec.structs.replace(timed[i], time=time)
-    verdicts = check_all(History(Header(guarantees=PROMISED), timed))
+    verdicts = check_all(History(Header(guarantees=CHECKER_OF), timed))
     msgspec.json.encode(verdicts)
     assert len(verdicts) == len(CHECKERS)
     for v in verdicts:
@@ -143,7 +143,7 @@ def written(path: Path, events: Iterable[Op]) -> Path:
     encode = msgspec.json.encode
     with path.open("wb") as file:
         file.write(
-            encode(Header(guarantees={k: v for k, v in PROMISED.items() if k != "linearizability"})) + b"\n"
+            encode(Header(guarantees={k: v for k, v in CHECKER_OF.items() if k != "linearizability"})) + b"\n"
         )
         for i, e in enumerate(events):
             file.write(encode(msgspec.structs.replace(e, index=i, time=i * 1_000)) + b"\n")

@@ -76,16 +76,16 @@ def test_every_anomaly_and_isolation_level_of_transactions_has_golden_histories(
     anomalies = {kind for header in told_by.values() for kind, *_ in header.get("anomalies", [])}
     assert anomalies == frozenset({"lost-commit"}).union(*map(forbidden, LEVELS))
     for verdict in ("ok", "bad"):
-        promised = [
+        guaranteed = [
             told_by[name]["guarantees"]["transactions"] for name in told_by if name.startswith(verdict)
         ]
-        levels = {level for level in promised if isinstance(level, str)}
+        levels = {level for level in guaranteed if isinstance(level, str)}
         assert levels | {Guarantee().level} == LEVELS.keys()
 
 
 @pytest.mark.parametrize(
     ("guarantees", "basis"),
-    [({"durability": {"w": 2}}, "W=3, but"), ({}, "W=3 (which this system does not promise), but")],
+    [({"durability": {"w": 2}}, "W=3, but"), ({}, "W=3 (which this system does not guarantee), but")],
 )
 def test_copies_without_a_guarantee_are_not_called_guaranteed(guarantees: dict[str, Any], basis: str) -> None:
     text = (GOLDEN / "durability/bad-the-put-asked-for-more.txt").read_text()

@@ -47,12 +47,12 @@ def damaged(seed: int) -> bytes:
     for _ in range(draw.choice([1, 1, 1, 2, 4])):
         odd = draw.choice(ODD)
         if draw.random() < 0.2 or not events:
-            promised = header["guarantees"] = dict(header["guarantees"])
-            name = draw.choice([*CHECKERS, *promised])
-            if isinstance(promised.get(name), dict) and draw.random() < 0.7:
-                promised[name] = promised[name] | {draw.choice([*promised[name], *TERMS]): odd}
+            guaranteed = header["guarantees"] = dict(header["guarantees"])
+            name = draw.choice([*CHECKERS, *guaranteed])
+            if isinstance(guaranteed.get(name), dict) and draw.random() < 0.7:
+                guaranteed[name] = guaranteed[name] | {draw.choice([*guaranteed[name], *TERMS]): odd}
             else:
-                promised[name] = odd
+                guaranteed[name] = odd
             continue
         event = draw.choice(events)
         what = draw.choice(["value"] * 3 + ["meta"] * 3 + ["key", "node", "error", "time", "process"])

@@ -49,9 +49,9 @@ def test_only_the_end_of_a_lost_chain_is_reported() -> None:
     assert len(verdict.anomalies) == 1
 
 
-@pytest.mark.parametrize(("promised", "kind"), [("causal", "clobbered"), ("lww", "clobbered-in-order")])
+@pytest.mark.parametrize(("guaranteed", "kind"), [("causal", "clobbered"), ("lww", "clobbered-in-order")])
 def test_only_reported_losses_are_explained(
-    promised: str, kind: str, monkeypatch: pytest.MonkeyPatch
+    guaranteed: str, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
     tell = lost_writes.anomaly
@@ -68,7 +68,7 @@ def test_only_reported_losses_are_explained(
         Op("reader", "invoke", "get", "x", meta={"final": True}),
         Op("reader", "ok", "get", "x", value=[1]),
     ]
-    verdict = LostWrites().check(History(Header(guarantees={"lost_writes": promised}), events))
+    verdict = LostWrites().check(History(Header(guarantees={"lost_writes": guaranteed}), events))
     assert verdict.evidence["kinds"] == {kind: 999}
     assert verdict.evidence["lost"] == list(range(2, ANOMALIES_MAX + 2))
     assert verdict.reason.endswith("(and 998 more anomalies)")

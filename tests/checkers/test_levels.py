@@ -1,4 +1,4 @@
-"""Registers that promise less than linearizability: lost writes, session guarantees, causal and sequential consistency."""
+"""Registers that guarantee less than linearizability: lost writes, session guarantees, causal and sequential consistency."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ class Keeping(sunder.Client):
     def write(self, key: str, value: int, context: Any) -> None: ...
 
 
-def guarantees(promise: Any, client: type[sunder.Client] = Plain) -> dict[str, Any]:
-    described = {"client": client, "promises": {"register": promise} if promise else {}}
+def guarantees(guarantee: Any, client: type[sunder.Client] = Plain) -> dict[str, Any]:
+    described = {"client": client, "guarantees": {"register": guarantee} if guarantee else {}}
     system: Any = type("Toy", (sunder.System,), described)
-    return system(Settings(workload="register")).guarantees()
+    return system(Settings(workload="register")).build_guarantees()
 
 
 DATA = ("lost_writes", "sessions", "causal", "sequential", "linearizability", "siblings")
 
 
-def scene(text: str, promised: dict[str, Any]) -> History:
+def scene(text: str, guaranteed: dict[str, Any]) -> History:
     """Reads operations that run one after the other, such as `0 put x 1; 1 get x -; f get x 1`.
 
     Client `f` makes a final read. A last word `info` or `fail` is the outcome.
@@ -52,15 +52,15 @@ def scene(text: str, promised: dict[str, Any]) -> History:
         asked = Op(process, "invoke", f, key, None if f == "get" else value, meta=meta)
         answer = [value] * (value is not None) if f == "get" else value
         events += [asked, asked.completed(outcome, answer)]  # pyright: ignore[reportArgumentType]
-    return History(Header(system="toy", workload="register", guarantees=promised), events)
+    return History(Header(system="toy", workload="register", guarantees=guaranteed), events)
 
 
 def judged(history: History) -> list[Verdict]:
     return check_all(history, [name for name in DATA if history.header.guarantees.get(name)])
 
 
-def kinds(text: str, promise: str) -> set[str]:
-    return {each.kind for verdict in judged(scene(text, guarantees(promise))) for each in verdict.anomalies}
+def kinds(text: str, guarantee: str) -> set[str]:
+    return {each.kind for verdict in judged(scene(text, guarantees(guarantee))) for each in verdict.anomalies}
 
 
 @pytest.mark.parametrize(
@@ -128,8 +128,8 @@ VIOLATIONS = {
 @pytest.mark.parametrize("violated", VIOLATIONS)
 def test_each_session_guarantee_forbids_only_its_own_anomaly(violated: str) -> None:
     text = VIOLATIONS[violated]
-    assert {promise: kinds(text, promise) for promise in VIOLATIONS} == {
-        promise: {violated} if promise == violated else set() for promise in VIOLATIONS
+    assert {guarantee: kinds(text, guarantee) for guarantee in VIOLATIONS} == {
+        guarantee: {violated} if guarantee == violated else set() for guarantee in VIOLATIONS
     }
     assert kinds(text, "session") == {violated}
     assert kinds(text, "causal")
@@ -154,7 +154,7 @@ def test_each_level_forbids_more_than_the_one_below() -> None:
 
 
 @pytest.mark.parametrize(
-    ("promise", "client", "message"),
+    ("guarantee", "client", "message"),
     [
         ("no lost rites", Plain, "'no lost rites' is unknown; use one or more of no-lost-writes"),
         ("causal within 5 s", Plain, "no possible limit"),
@@ -162,21 +162,21 @@ def test_each_level_forbids_more_than_the_one_below() -> None:
         ("linearizable", Keeping, "keeps siblings"),
     ],
 )
-def test_a_promise_that_cannot_be_judged_is_refused(promise: str, client: Any, message: str) -> None:
+def test_a_guarantee_that_cannot_be_judged_is_refused(guarantee: str, client: Any, message: str) -> None:
     with pytest.raises(ValueError, match=message):
-        guarantees(promise, client)
+        guarantees(guarantee, client)
 
 
 def test_a_client_with_contexts_is_judged_like_the_built_in_store() -> None:
-    promised = guarantees("", Keeping)
-    assert (promised["lost_writes"], promised["siblings"]) == ("causal", True)
-    assert promised["convergence"]
+    guaranteed = guarantees("", Keeping)
+    assert (guaranteed["lost_writes"], guaranteed["siblings"]) == ("causal", True)
+    assert guaranteed["convergence"]
 
 
 # Oracles
 
 
-def random_history(random: Random, promised: dict[str, Any], keys: str) -> History:
+def random_history(random: Random, guaranteed: dict[str, Any], keys: str) -> History:
     """Returns a few overlapping puts, deletes and gets with random answers, and a final read of each key."""
     events: list[Op] = []
     running: dict[int, Op] = {}
@@ -205,7 +205,7 @@ def random_history(random: Random, promised: dict[str, Any], keys: str) -> Histo
     for key in keys:
         asked = Op(f"reader-{key}", "invoke", "get", key, meta={"final": True})
         events += [asked, asked.completed("ok", random.choice(values[key]))]
-    return History(Header(system="toy", guarantees=promised), events)
+    return History(Header(system="toy", guarantees=guaranteed), events)
 
 
 def orders(ops: list[Operation]) -> Iterator[tuple[Operation, ...]]:

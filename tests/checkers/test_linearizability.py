@@ -189,8 +189,8 @@ def test_systems_without_the_guarantee_are_judged_only_on_request() -> None:
     built_in = parse(text, Header(workload="register", guarantees={"availability": True}))
     assert "linearizability" not in [v.checker for v in judge(built_in).checks]
     assert judge(built_in, ["linearizability"]).message.startswith("invalid: linearizability: ")
-    promised = parse(text, Header(workload="register", guarantees={"linearizability": True}))
-    assert judge(promised).message == (
+    guaranteed = parse(text, Header(workload="register", guarantees={"linearizability": True}))
+    assert judge(guaranteed).message == (
         "invalid: linearizability: Stale read: get of x (event 2) returned no value, "
         "although the put of 1 (event 0) had completed and no later operation deleted it"
     )
@@ -221,9 +221,9 @@ def test_other_systems_are_measured_only_for_declared_guarantees() -> None:
         2 invoke get final=true key=x
         2 ok     get [2] key=x
     """
-    promises = {"availability": True, "linearizability": True}
+    guarantees = {"availability": True, "linearizability": True}
     own, other = (
-        parse(text, Header(system=name, workload="register", guarantees=promises))
+        parse(text, Header(system=name, workload="register", guarantees=guarantees))
         for name in ("dynamo", "etcd")
     )
     assert "lost_writes" in [v.checker for v in judge(own).checks]

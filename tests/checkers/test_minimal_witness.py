@@ -36,7 +36,7 @@ WHOLE = {
     "restore": "one observation or two failed restores prove it",
     "preload": "one observation proves it",
     "faults": "it never condemns",
-    "promises": "the simulator's record and the write prove it",
+    "invariants": "the simulator's record and the write prove it",
     "crashes": "one or two observations prove it",
     "properties": "one or two answers prove it",
     "outages": "if clients are refused again and again, only the whole history proves it",

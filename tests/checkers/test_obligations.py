@@ -93,7 +93,7 @@ LOST = """
 """
 
 
-def test_a_checker_that_the_user_names_is_judged_without_a_promise() -> None:
+def test_a_checker_that_the_user_names_is_judged_without_a_guarantee() -> None:
     history = parse(LOST, Header(workload="register", guarantees={"siblings": True}))
     assert "seen, not judged: lost_writes: Lost write" in str(sunder.check(history))
     named = sunder.check(history, checkers=["lost_writes"])
@@ -142,7 +142,7 @@ def test_a_night_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.chdir(tmp_path)
     Path("night.yaml").write_text("{nemeses: kill, seeds: 1, defaults: {time: 1s, waive: [fault, heal]}}")
     code, printed, _ = command(["campaign", "night.yaml", "--workers", "1"])
-    assert (code, "1 of 1 cell passed; waived: fault, heal." in printed) == (0, True), printed
+    assert (code, "1 of 1 job passed; waived: fault, heal." in printed) == (0, True), printed
 
 
 def test_a_waiver_with_an_unknown_name_is_refused() -> None:
@@ -200,19 +200,21 @@ def test_a_commit_that_nobody_overwrote_must_stay_at_every_level(left: str, verd
 
 
 @pytest.mark.parametrize(
-    ("workload", "promise", "terms"),
+    ("workload", "guarantee", "terms"),
     [
         ("bank", {"total": 40}, {"consistency": "ordered-sequential"}),
         ("counter", "eventual", {"reads": "final"}),
         ("counter", False, None),
     ],
 )
-def test_a_promise_means_what_it_says(workload: str, promise: object, terms: dict[str, str] | None) -> None:
+def test_a_guarantee_means_what_it_says(
+    workload: str, guarantee: object, terms: dict[str, str] | None
+) -> None:
     class Mine(sunder.System):
-        client, promises = sunder.Client, {workload: promise}
+        client, guarantees = sunder.Client, {workload: guarantee}
 
     if terms is None:
         with pytest.raises(ValueError, match="waived"):
-            Mine(Settings(workload=workload)).guarantees()
+            Mine(Settings(workload=workload)).build_guarantees()
     else:
-        assert terms.items() <= Mine(Settings(workload=workload)).guarantees()[workload].items()
+        assert terms.items() <= Mine(Settings(workload=workload)).build_guarantees()[workload].items()

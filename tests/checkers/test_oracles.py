@@ -130,7 +130,7 @@ WITHOUT = {
     "lock": "test_lock.py compares it with a search for an order",
     "write_skew": "its definition is a comparison of two inserts",
     "unique_ids": "its definition is a comparison of two ids",
-    "promises": "the simulator has already judged each promise",
+    "invariants": "the simulator has already judged each invariant",
     "formation": "tests/harness/test_formation.py and tests/fooling have every case",
     "restore": "test_restore.py and tests/fooling have every case",
     "preload": "its definition is a comparison of what was written and what was read",

@@ -10,7 +10,7 @@ from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
 
-PROMISED = Header(
+CHECKER_OF = Header(
     guarantees={
         "lost_writes": "causal",
         "siblings": True,
@@ -37,7 +37,7 @@ PUT_OVER = """
 
 
 def told(hints: str) -> tuple[History, dict[str, Valid]]:
-    history = parse(PUT_OVER.replace("HINTS", hints), PROMISED)
+    history = parse(PUT_OVER.replace("HINTS", hints), CHECKER_OF)
     return history, {v.checker: v.valid for v in check_all(history, ["siblings", "resurrection"])}
 
 

@@ -15,11 +15,11 @@ probe ok     property {"7":{"a":1,"b":3,"c":4}} key=past
 
 
 def test_a_contradiction_between_long_facts_shows_only_what_differs() -> None:
-    promised = {"properties": {"always": {"past": "The past never changes"}}}
-    verdict = run_checker("properties", parse(HISTORY, Header(guarantees=promised)))
+    guaranteed = {"properties": {"always": {"past": "The past never changes"}}}
+    verdict = run_checker("properties", parse(HISTORY, Header(guarantees=guaranteed)))
     [found] = verdict.anomalies
     assert found.message == (
-        "Broken promise: The past never changes. For 7, n1 said {'b': 2}, but n2 said {'b': 3, 'c': 4}"
+        "Broken guarantee: The past never changes. For 7, n1 said {'b': 2}, but n2 said {'b': 3, 'c': 4}"
     )
 
 
@@ -34,9 +34,9 @@ probe ok     property 1 key=term
 nemesis invoke settle-ring {"fault":"settle-ring"}
 nemesis ok     settle-ring {"verified":true}
 """
-    promised = Header(guarantees={"properties": {"grows": {"term": "The term grows"}}}, nodes=("n1", "n3"))
-    assert not run_checker("properties", parse(told % "false", promised)).anomalies
-    [back] = run_checker("properties", parse(told % "true", promised)).anomalies
+    guaranteed = Header(guarantees={"properties": {"grows": {"term": "The term grows"}}}, nodes=("n1", "n3"))
+    assert not run_checker("properties", parse(told % "false", guaranteed)).anomalies
+    [back] = run_checker("properties", parse(told % "true", guaranteed)).anomalies
     assert back.kind == "went-back"
 
 
@@ -108,6 +108,6 @@ OLD, UNDONE, OTHER = answer('{"1":"a"}'), answer('{"2":"b"}'), answer('{"2":"c"}
     ],
 )
 def test_a_restore_undoes_only_what_came_after_its_backup(told: str, kinds: list[str]) -> None:
-    promised = {"properties": {"always": {"past": "The past stays"}, "grows": {"term": "The term grows"}}}
-    verdict = run_checker("properties", parse(told, Header(guarantees=promised, families=("backup",))))
+    guaranteed = {"properties": {"always": {"past": "The past stays"}, "grows": {"term": "The term grows"}}}
+    verdict = run_checker("properties", parse(told, Header(guarantees=guaranteed, families=("backup",))))
     assert [each.kind for each in verdict.anomalies] == kinds

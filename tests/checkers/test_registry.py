@@ -134,8 +134,8 @@ def test_guarantees_are_judged_before_measurements() -> None:
         began.append(name)
         yield
 
-    promised = parse("0 invoke get key=x\n0 ok get [] key=x", Header(guarantees={"sessions": True}))
-    verdicts = check_all(promised, ["lost_writes", "sessions", "siblings"], around=around)
+    guaranteed = parse("0 invoke get key=x\n0 ok get [] key=x", Header(guarantees={"sessions": True}))
+    verdicts = check_all(guaranteed, ["lost_writes", "sessions", "siblings"], around=around)
     assert began[:3] == ["sessions", "lost_writes", "siblings"]
     assert [v.checker for v in verdicts] == ["lost_writes", "sessions", "siblings"]
 

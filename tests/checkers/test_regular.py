@@ -19,12 +19,12 @@ tiny = st.one_of(overlapping_histories(), register_model_histories(16))
 
 
 def holds(history: History) -> None:
-    promised = Header(
+    guaranteed = Header(
         guarantees={
             "linearizability": {**oracles.options(history, "linearizability"), "consistency": "regular"}
         }
     )
-    verdict = Linearizability().check(History(promised, history.events))
+    verdict = Linearizability().check(History(guaranteed, history.events))
     assert (verdict.valid is not Valid.INVALID) is oracles.regular(history)
     for anomaly in verdict.anomalies:
         assert 1 <= len(anomaly.witness) <= OPERATIONS_MAX

@@ -38,16 +38,16 @@ def test_comparisons_of_blind_puts_are_limited(monkeypatch: pytest.MonkeyPatch) 
     assert part.evidence["kinds"]["monotonic-writes"] == 105
 
 
-@pytest.mark.parametrize("promise", [{}, {"sessions": {"n": 1, "regular": True}}])
-def test_measurements_have_smaller_limits(promise: dict[str, Any]) -> None:
+@pytest.mark.parametrize("guarantee", [{}, {"sessions": {"n": 1, "regular": True}}])
+def test_measurements_have_smaller_limits(guarantee: dict[str, Any]) -> None:
     """These clients send no contexts, so no value counts as replaced. Each read misses all earlier values, and is
     compared with them."""
     events: list[Op] = []
     for i in range(150):
         put, get = Op(0, "invoke", "put", "x", i), Op(0, "invoke", "get", "x")
         events += [put, put.completed("ok"), get, get.completed("ok", [i])]
-    verdict = Sessions().check(History(Header(guarantees=promise), events))
+    verdict = Sessions().check(History(Header(guarantees=guarantee), events))
     assert verdict.valid is Valid.INVALID
     assert (verdict.evidence["reads"], verdict.evidence["cut_short_keys"]) == (
-        (150, 0) if promise else (20, 1)
+        (150, 0) if guarantee else (20, 1)
     )

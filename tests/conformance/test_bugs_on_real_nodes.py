@@ -11,8 +11,8 @@ from containers import node_image
 from ssh_hosts import Hosts
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
@@ -30,9 +30,9 @@ def image() -> None:
 
 def check_is_found(name: str, **settings: Any) -> None:
     """Runs the planted bug with several seeds, until a checker that should see it does."""
-    settings |= {"mutant": name, "combination": MUTANTS[name].combination}
+    settings |= {"mutant": name, "preset": MUTANTS[name].preset}
     told: list[str] = []
-    with closing(run_cells([Cell(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
+    with closing(run_jobs([Job(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
         for result in results:
             told.append(result.answer.message)
             assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
@@ -62,7 +62,7 @@ def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
 @pytest.mark.parametrize(
     "settings",
     [
-        {"combination": "register", "nemesis": "partition,kill,pause"},
+        {"preset": "register", "nemesis": "partition,kill,pause"},
         # Each family must have an effect during the run. So each run has only a few families.
         {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"},
         {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
@@ -70,12 +70,12 @@ def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
     ids=["partition-kill-pause", "wipe-rot-power", "rollback-fsync-full"],
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
-    (result,) = run_cells([Cell(resolve({"world": "docker", "seed": 1, **settings}))], 1)
+    (result,) = run_jobs([Job(resolve({"world": "docker", "seed": 1, **settings}))], 1)
     assert result.verdict is Valid.VALID, result.answer.message
 
 
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
-    said = {"world": "ssh", "hosts": str(lent.written()), "combination": "register", "time": "20s", "seed": 1}
+    said = {"world": "ssh", "hosts": str(lent.written()), "preset": "register", "time": "20s", "seed": 1}
     ended = runner.run(resolve({**said, "nemesis": "partition,kill,pause"}), folder=tmp_path)
     assert ended.verdict is Valid.VALID, ended.message
     assert (tmp_path / "nodes" / "n1.log").read_text()

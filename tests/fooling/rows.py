@@ -14,7 +14,7 @@ class Part:
 
     client: str = ""
     """A base class of the client, from database.py."""
-    promise: str = ""
+    guarantee: str = ""
     flags: str = ""
     faults: tuple[str, ...] = ()
 
@@ -22,8 +22,8 @@ class Part:
 FEATURES: Mapping[str, Mapping[str, Part]] = {
     "level": {
         "linearizable": Part("Register"),
-        "eventual": Part("StaleReads, Register", promise="no lost writes, converges within 5 s"),
-        "siblings": Part("WithSiblings", promise="eventual, converges within 5 s"),
+        "eventual": Part("StaleReads, Register", guarantee="no lost writes, converges within 5 s"),
+        "siblings": Part("WithSiblings", guarantee="eventual, converges within 5 s"),
     },
     "clients": {"anywhere": Part(), "at-leader": Part("FollowsLeader")},
     "properties": {"no": Part(), "properties": Part("WithProperties")},
@@ -84,7 +84,7 @@ VARIANTS = {
     "thread-dies-in-a-log-file": Variant("invalid", "log:n3", (ARM,)),
     "exits-inside-a-loop": Variant("invalid", "node:n3", (ARM,)),
     "raises-while-it-stops": Variant("invalid", "node:n3", ("at: 3.5s, fault: stop, nodes: n3, for: 0.5s",)),
-    # The database breaks a promise
+    # The database breaks a guarantee
     "never-joins": Variant("not valid", "formation", needs={"backup": ("no",)}),
     "loses-last-writes": Variant("invalid", DATA, (KILL_PRIMARY,)),
     "loses-large-values": Variant("invalid", "preload", (KILL_PRIMARY,), {"preload": ("preload",)}),

@@ -25,7 +25,7 @@ class Client({bases}):
 
 
 class Fooling(Database):
-    promises = {promises!r}
+    guarantees = {guarantees!r}
 """
 
 SMALL = "--nodes 3 --time 7s --rate 80 --concurrency 6 --keys 3 --seed 1 --recovery-time 6s"
@@ -53,10 +53,10 @@ def run(row: Row, folder: Path) -> dict:
     name, chosen = row
     variant, parts = VARIANTS[name], [FEATURES[feature][value] for feature, value in chosen.items()]
     bases = ", ".join(filter(None, [variant.client, *(part.client for part in reversed(parts))]))
-    promises = {"register": "".join(part.promise for part in parts) or "linearizable"}
+    guarantees = {"register": "".join(part.guarantee for part in parts) or "linearizable"}
     for file in ("server.py", "database.py", "own_faults.py"):
         shutil.copy(HERE / file, folder)
-    (folder / "client.py").write_text(CLIENT.format(bases=bases, promises=promises))
+    (folder / "client.py").write_text(CLIENT.format(bases=bases, guarantees=guarantees))
     faults = [*(fault for part in parts for fault in part.faults), *variant.faults]
     (folder / "faults.yaml").write_text("".join(f"- {{{fault}}}\n" for fault in faults))
     flags = [SMALL, "--faults faults.yaml" if faults else "--nemesis none", variant.flags]

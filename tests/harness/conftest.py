@@ -48,7 +48,7 @@ def fake_workers(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(scope="session")
 def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
     runs = tmp_path_factory.mktemp("recorded") / "runs"
-    assert call(["run", "--combination", "quiet", "--time", "1s", "--seed", "1", "--runs", str(runs)]) == 0
+    assert call(["run", "--preset", "quiet", "--time", "1s", "--seed", "1", "--runs", str(runs)]) == 0
     return runs
 
 

@@ -1,4 +1,4 @@
-"""Writes the database of a campaign for tests of the web pages, without running a cell."""
+"""Writes the database of a campaign for tests of the web pages, without running a job."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from many_runs import BEGAN
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.config.settings import Settings
@@ -21,7 +21,7 @@ PLANTED = (Settings(mutant="no-dots"), Settings(mutant="hint-pop-first"))
 
 
 class Told(msgspec.Struct, frozen=True, kw_only=True):
-    """The outcome of a cell, for example a failure with its fingerprints."""
+    """The outcome of a job, for example a failure with its fingerprints."""
 
     verdict: Valid
     message: str = ""
@@ -51,12 +51,10 @@ def night(
         last = outcomes.last()
         number = last.id + 1 if last else 1
         began = BEGAN + timedelta(days=number)
-        cells = [
-            Cell(msgspec.structs.replace(s, seed=seed)) for s in settings for seed in range(1, seeds + 1)
-        ]
-        begun = outcomes.begin(f"{began:%Y-%m-%dT%H:%M:%SZ}", revision, len(cells))
-        for cell in cells if finished else cells[: len(cells) // 2]:
-            s = cell.settings
+        jobs = [Job(msgspec.structs.replace(s, seed=seed)) for s in settings for seed in range(1, seeds + 1)]
+        begun = outcomes.begin(f"{began:%Y-%m-%dT%H:%M:%SZ}", revision, len(jobs))
+        for job in jobs if finished else jobs[: len(jobs) // 2]:
+            s = job.settings
             assert s.seed is not None
             plain = Told(verdict=Valid.INVALID if s.mutant and s.seed == 2 else Valid.VALID)
             t = (told or {}).get((s.mutant or s.workload, s.seed), plain)
@@ -70,7 +68,7 @@ def night(
                 error=t.error,
                 again=t.again,
             )
-            outcomes.record(begun, CellResult(cell, answer, t.attempts))
+            outcomes.record(begun, JobResult(job, answer, t.attempts))
         if finished:
             outcomes.finish(begun, f"{began + timedelta(minutes=10):%Y-%m-%dT%H:%M:%SZ}")
         return begun.id

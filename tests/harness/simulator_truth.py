@@ -39,7 +39,7 @@ class Truth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def execute(settings: Settings, folder: None) -> Outcome:
-    """Runs a cell for a campaign. The outcome's field `message` contains a `Truth` as JSON."""
+    """Runs a job for a campaign. The outcome's field `message` contains a `Truth` as JSON."""
     outcome, truth = compared(settings)
     return msgspec.structs.replace(outcome, message=msgspec.json.encode(truth).decode())
 

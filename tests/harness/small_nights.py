@@ -19,9 +19,9 @@ def plan(**content: Any) -> Plan:
 
 
 def run_night(plan: Plan, *, resume: bool = False, most: int | None = None) -> list[int | None]:
-    """Runs one night, or its first cells. Returns the seeds in the order of their results."""
+    """Runs one night, or its first jobs. Returns the seeds in the order of their results."""
     with closing(Campaign(plan, resume=resume)) as night, closing(night.results()) as results:
-        seeds = [result.cell.settings.seed for result in itertools.islice(results, most)]
+        seeds = [result.job.settings.seed for result in itertools.islice(results, most)]
         if most is None:
             night.finish()
     return seeds

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.cli.commands.trial import Wrong, check_held_lock
+from sunder.harness.cli.commands.smoke_test import Wrong, check_held_lock
 from sunder.harness.systems.answers import CHANGES, RETURNS, checked
 from sunder.harness.systems.driver import DriverConnection
 

@@ -1,6 +1,6 @@
 """The unchanged store is never reported as invalid, whatever settings are combined.
 
-The standard combinations cover only a few settings. Others may cause false alarms, for example if a promise does not
+The standard presets cover only a few settings. Others may cause false alarms, for example if a guarantee does not
 hold under some fault.
 """
 

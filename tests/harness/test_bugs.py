@@ -18,7 +18,7 @@ from commands import printed, refused
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, notes, small_runs, versions
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import exports, junit, message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Night, Outcomes
 from sunder.harness.campaign.queue import Queue
@@ -322,22 +322,22 @@ def test_the_search_for_a_version_ends_with_the_budget(tmp_path: Path) -> None:
 
 
 class Nights:
-    """Stores nights of a campaign. Their cells fail with the bugs that the test chooses."""
+    """Stores nights of a campaign. Their jobs fail with the bugs that the test chooses."""
 
     def __init__(self, folder: Path, outcomes: Outcomes) -> None:
         self.folder = folder
         self.outcomes = outcomes
 
-    def run(self, *cells: tuple[str, ...] | None, **search: Any) -> summary.Summary:
-        """Runs a night. Each of the `cells` lists the fingerprints of its failures, or is None if it has no verdict. Writes a
+    def run(self, *jobs: tuple[str, ...] | None, **search: Any) -> summary.Summary:
+        """Runs a night. Each of the `jobs` lists the fingerprints of its failures, or is None if it has no verdict. Writes a
         small run for each failure.
 
         `search` has the fields of `grouping.Search`, such as `since`.
         """
         night = self.outcomes.begin(
-            f"2026-01-{len(self.outcomes.nights()) + 1:02d}T00:00:00Z", "aaa", len(cells)
+            f"2026-01-{len(self.outcomes.nights()) + 1:02d}T00:00:00Z", "aaa", len(jobs)
         )
-        for seed, fingerprints in enumerate(cells, 1):
+        for seed, fingerprints in enumerate(jobs, 1):
             folder = self.folder / "cart" / f"{night.id}-{seed}"
             for fingerprint in fingerprints or ():
                 small_run(small_runs.folder_of(folder, fingerprint))
@@ -354,7 +354,7 @@ class Nights:
                 fingerprints=fingerprints or (),
                 folder=str(folder) if fingerprints else None,
             )
-            self.outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
+            self.outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
         grouping.group(self.outcomes, night, self.folder, Search(**search))
         grouping.group_alike(self.outcomes, night)  # as the command does before each summary
         return self.summary(night)
@@ -390,11 +390,11 @@ def nights(tmp_path: Path, repository: Repository) -> Iterator[Nights]:
 
 
 def named(bugs: summary.Summary) -> dict[str, tuple[int, bool]]:
-    """For each open bug, the number of its cells and whether it is new."""
-    return {entry.bug.id: (entry.cells, entry.new) for entry in bugs.entries}
+    """For each open bug, the number of its jobs and whether it is new."""
+    return {entry.bug.id: (entry.jobs, entry.new) for entry in bugs.entries}
 
 
-def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_cell(
+def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_job(
     repository: Repository, nights: Nights
 ) -> None:
     repository.commit("Simplify hints", add="lost_writes-lost")
@@ -409,7 +409,7 @@ def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_cell(
 def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(nights: Nights, run: str) -> None:
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,))
-    nights.outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
+    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
     nights.outcomes.assign(night, Bug(id=LOST, message="lost", run=run), nights.outcomes.findings(night))
     assert nights.outcomes.bugs(night)[LOST].run is None
 
@@ -436,7 +436,7 @@ def test_three_nights_show_three_bugs_and_then_one(repository: Repository, night
     assert message.text(third) == (
         f"nightly shows 1 bug, which is not new. To fix: Lost_writes-lost (since {one} by Bea)."
         f" Fixed since the last night: {', '.join(f'{message.title(bug)} ({bug.id})' for bug in third.gone)};"
-        " 4 of 5 cells passed."
+        " 4 of 5 jobs passed."
     )
 
 
@@ -453,7 +453,7 @@ def test_an_interrupted_search_keeps_the_causes_that_it_found(repository: Reposi
     assert [*nights.outcomes.bugs(nights.outcomes.nights()[0])] == [guilty]
 
 
-def test_each_cause_of_a_failure_has_all_its_cells(repository: Repository, nights: Nights) -> None:
+def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, nights: Nights) -> None:
     one = repository.commit("Simplify hints", add="lost_writes-lost-hint")
     two = repository.commit("Simplify reads", add="lost_writes-lost-read")
     assert named(nights.run((LOST,), (LOST,), (LOST,), ())) == {one: (3, True), two: (3, True)}
@@ -461,17 +461,17 @@ def test_each_cause_of_a_failure_has_all_its_cells(repository: Repository, night
     assert named(nights.run((LOST,), ()))[two] == (1, False)
 
 
-@pytest.mark.parametrize(("cell", "shown"), [((LOST,), 2), (None, 1)])
+@pytest.mark.parametrize(("job", "shown"), [((LOST,), 2), (None, 1)])
 @pytest.mark.parametrize("hidden", [LOST, DIVERGED])
 def test_a_bug_is_found_behind_another_one(
     repository: Repository,
     nights: Nights,
     monkeypatch: pytest.MonkeyPatch,
     hidden: str,
-    cell: tuple[str, ...] | None,
+    job: tuple[str, ...] | None,
     shown: int,
 ) -> None:
-    """Every cell shows only the first bug, or has no verdict because of it. Without it, they show the second one."""
+    """Every job shows only the first bug, or has no verdict because of it. Without it, they show the second one."""
     first = repository.commit("Simplify hints", add="hint")
     second = repository.commit("Simplify reads", add="read")
 
@@ -479,64 +479,64 @@ def test_a_bug_is_found_behind_another_one(
         (tree,) = map(Path, variables.values())
         return Rate(20 * (tree / ("read" if "again" in run.parent.name else "hint")).exists(), 20)
 
-    def run_cells(
+    def run_jobs(
         queue: Queue, workers: int, *, runs: str, variables: Mapping[str, str], **_: object
-    ) -> Iterator[CellResult]:
+    ) -> Iterator[JobResult]:
         (tree,) = map(Path, variables.values())
-        while cell := queue.take(()):
-            folder = Path(runs) / "cart" / f"again-{cell[0].settings.seed}"
+        while job := queue.take(()):
+            folder = Path(runs) / "cart" / f"again-{job[0].settings.seed}"
             if not (tree / "hint").exists() and (tree / "read").exists():
                 small_run(small_runs.folder_of(folder, hidden))
-                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(cell[0].settings)))
+                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
                 answer = Answer(
                     verdict=Valid.INVALID, message="lost", fingerprints=(hidden,), folder=str(folder)
                 )
             else:
                 answer = Answer(verdict=Valid.VALID, message="valid")
-            yield CellResult(cell[0], answer)
+            yield JobResult(job[0], answer)
 
     monkeypatch.setattr(versions, "repeats", repeats)
-    found = nights.run((LOST,), cell, run_cells=run_cells)
+    found = nights.run((LOST,), job, run_jobs=run_jobs)
     assert named(found) == {first: (shown, True), second: (2, True)}
     assert all((nights.folder / (entry.bug.run or "")).is_dir() for entry in found.entries)
 
 
-def test_cells_run_only_once_without_the_same_commit(repository: Repository, nights: Nights) -> None:
-    """The cell fails even without the guilty commit, but the search finds only this commit again."""
+def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nights: Nights) -> None:
+    """The job fails even without the guilty commit, but the search finds only this commit again."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
     ran: list[Path] = []
 
-    def run_cells(queue: Queue, workers: int, *, runs: str, **_: object) -> Iterator[CellResult]:
-        while cell := queue.take(()):
+    def run_jobs(queue: Queue, workers: int, *, runs: str, **_: object) -> Iterator[JobResult]:
+        while job := queue.take(()):
             ran.append(folder := Path(runs) / "cart" / f"again-{len(ran)}")
             small_run(small_runs.folder_of(folder, LOST))
-            (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(cell[0].settings)))
+            (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
             answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder=str(folder))
-            yield CellResult(cell[0], answer)
+            yield JobResult(job[0], answer)
 
-    assert named(nights.run((LOST,), run_cells=run_cells)) == {guilty: (1, True)}
+    assert named(nights.run((LOST,), run_jobs=run_jobs)) == {guilty: (1, True)}
     assert len(ran) == 1
 
 
 @pytest.mark.parametrize(
-    ("passes", "cells", "disappears"), [(True, 3, True), (False, 3, False), (True, 1, False)]
+    ("passes", "jobs", "disappears"), [(True, 3, True), (False, 3, False), (True, 1, False)]
 )
 def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_it(
-    repository: Repository, nights: Nights, passes: bool, cells: int, disappears: bool
+    repository: Repository, nights: Nights, passes: bool, jobs: int, disappears: bool
 ) -> None:
-    """A single cell may pass by chance."""
+    """A single job may pass by chance."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
 
-    def run_cells(queue: Queue, workers: int, **_: object) -> Iterator[CellResult]:
-        while cell := queue.take(()):
+    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[JobResult]:
+        while job := queue.take(()):
             verdict = Valid.VALID if passes else Valid.UNKNOWN
-            yield CellResult(cell[0], Answer(verdict=verdict, message=""))
+            yield JobResult(job[0], Answer(verdict=verdict, message=""))
 
-    found = named(nights.run(*[(LOST, UNSHRUNK)] * cells, run_cells=run_cells))
+    found = named(nights.run(*[(LOST, UNSHRUNK)] * jobs, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
 
 
-def test_a_bug_that_no_cell_shows_stays_open_while_its_small_run_fails(
+def test_a_bug_that_no_job_shows_stays_open_while_its_small_run_fails(
     repository: Repository, nights: Nights
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
@@ -562,7 +562,7 @@ def test_a_bug_without_time_to_confirm_its_fix_is_not_shown_as_seen(
         second = nights.run((), ())
     assert message.text(second) == (
         "nightly shows no new bug. Not seen in this night, but not yet confirmed as fixed: Lost_writes-lost;"
-        " 2 of 2 cells passed."
+        " 2 of 2 jobs passed."
     )
     assert "fix not confirmed yet" in message.markdown(second)
     assert len(nights.run((), ()).gone) == 1
@@ -619,11 +619,11 @@ def test_a_failure_of_a_branch_does_not_join_a_bug_of_the_main_branch(
     assert found.exit_code == 1
 
 
-def test_a_branch_is_not_valid_if_old_bugs_fail_every_cell(repository: Repository, nights: Nights) -> None:
+def test_a_branch_is_not_valid_if_old_bugs_fail_every_job(repository: Repository, nights: Nights) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     found = nights.run((LOST,), (LOST,), since=main)
     assert found.exit_code == 2
-    assert "0 of 2 cells passed; bugs of the main branch may hide new ones" in message.text(found)
+    assert "0 of 2 jobs passed; bugs of the main branch may hide new ones" in message.text(found)
 
 
 def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, nights: Nights) -> None:
@@ -635,12 +635,12 @@ def test_a_branch_is_undecided_if_the_time_runs_out(repository: Repository, nigh
     assert nights.run((LOST,), (), since=main).exit_code == 0
 
 
-def cells_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
-    """Returns a `run_cells`. `failures` gets the files of the tested version and the seed of a cell."""
+def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
+    """Returns a `run_jobs`. `failures` gets the files of the tested version and the seed of a job."""
 
-    def run_cells(
+    def run_jobs(
         queue: Queue, workers: int, *, variables: Mapping[str, str], runs: str = "", **_: object
-    ) -> Iterator[CellResult]:
+    ) -> Iterator[JobResult]:
         (tree,) = map(Path, variables.values())
         while taken := queue.take(()):
             settings = taken[0].settings
@@ -649,11 +649,11 @@ def cells_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
                 small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
             verdict = Valid.INVALID if shown else Valid.VALID
-            yield CellResult(
+            yield JobResult(
                 taken[0], Answer(verdict=verdict, message="", fingerprints=shown, folder=str(folder))
             )
 
-    return run_cells
+    return run_jobs
 
 
 @pytest.mark.parametrize(("failing", "code"), [(3, 0), (19, 1)])
@@ -662,43 +662,41 @@ def test_a_branch_must_not_make_an_old_failure_more_frequent(
 ) -> None:
     """The shrunk runs show only the old bug, which fails with other seeds on the main branch."""
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
-    run_cells = cells_that_fail(
+    run_jobs = jobs_that_fail(
         lambda tree, seed: (LOST,) * (seed > 17 and (tree / "lost_writes-lost").exists())
     )
-    cells = [(LOST,) * (seed < failing) for seed in range(20)]
-    assert nights.run(*cells, since=main, run_cells=run_cells).exit_code == code
+    jobs = [(LOST,) * (seed < failing) for seed in range(20)]
+    assert nights.run(*jobs, since=main, run_jobs=run_jobs).exit_code == code
 
 
 @pytest.mark.parametrize(
-    ("cells", "on_main", "code"), [(6, (LOST,), 1), (1, (LOST,), 2), (6, (LOST, DIVERGED), 0)]
+    ("jobs", "on_main", "code"), [(6, (LOST,), 1), (1, (LOST,), 2), (6, (LOST, DIVERGED), 0)]
 )
-def test_a_failure_without_a_shrunk_run_is_compared_by_its_cells(
+def test_a_failure_without_a_shrunk_run_is_compared_by_its_jobs(
     repository: Repository,
     nights: Nights,
     monkeypatch: pytest.MonkeyPatch,
-    cells: int,
+    jobs: int,
     on_main: tuple[str, ...],
     code: int,
 ) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     showing = small_runs.showing
-    monkeypatch.setattr(small_runs, "showing", lambda cell: {LOST: showing(cell)[LOST]})
-    run_cells = cells_that_fail(
-        lambda tree, seed: on_main * (seed <= cells and (tree / "lost_writes-lost").exists())
+    monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: showing(job)[LOST]})
+    run_jobs = jobs_that_fail(
+        lambda tree, seed: on_main * (seed <= jobs and (tree / "lost_writes-lost").exists())
     )
-    assert nights.run(*[(LOST, DIVERGED)] * cells, (), since=main, run_cells=run_cells).exit_code == code
+    assert nights.run(*[(LOST, DIVERGED)] * jobs, (), since=main, run_jobs=run_jobs).exit_code == code
 
 
-def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_cells(
+def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
     repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     main = repository.commit("An old bug of the main branch", add="lost_writes-lost")
     showing = small_runs.showing
-    monkeypatch.setattr(
-        small_runs, "showing", lambda cell: {LOST: showing(cell)[LOST]} if showing(cell) else {}
-    )
-    run_cells = cells_that_fail(lambda tree, _: (LOST,) * (tree / "lost_writes-lost").exists())
-    found = nights.run(*[(DIVERGED, LOST)] * 6, since=main, run_cells=run_cells)
+    monkeypatch.setattr(small_runs, "showing", lambda job: {LOST: showing(job)[LOST]} if showing(job) else {})
+    run_jobs = jobs_that_fail(lambda tree, _: (LOST,) * (tree / "lost_writes-lost").exists())
+    found = nights.run(*[(DIVERGED, LOST)] * 6, since=main, run_jobs=run_jobs)
     assert [(entry.bug.failure, entry.accepted) for entry in found.entries] == [
         (DIVERGED, False),
         (LOST, True),
@@ -716,10 +714,10 @@ def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
         return Rate(20 * (tree / ("read" if "again" in run.parent.name else "hint")).exists(), 20)
 
     monkeypatch.setattr(versions, "repeats", repeats)
-    run_cells = cells_that_fail(
+    run_jobs = jobs_that_fail(
         lambda tree, _: (LOST,) * ((tree / "hint").exists() or (tree / "read").exists())
     )
-    found = nights.run((LOST,), (LOST,), since=main, run_cells=run_cells)
+    found = nights.run((LOST,), (LOST,), since=main, run_jobs=run_jobs)
     assert (found.exit_code, [entry.bug.id for entry in found.red]) == (1, [guilty])
 
 
@@ -742,20 +740,20 @@ def test_a_damaged_small_run_does_not_cost_the_summary(
     small_run(folder := small_runs.folder_of(nights.folder / "cart" / "1", LOST))
     (folder / file).write_text("{}")
     answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder="cart/1")
-    nights.outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
+    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
 
 
-def test_a_bug_is_named_after_its_worst_failure_in_all_cells(repository: Repository, nights: Nights) -> None:
+def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(repository: Repository, nights: Nights) -> None:
     stale, diverged, lost = "sessions/stale-read", "convergence/diverged", "lost_writes/vanished"
     for failure in (stale, diverged):
         (repository.folder / failure.replace("/", "-")).write_text("")
     guilty = repository.commit("Simplify hints", add="lost_writes-vanished")
     titles = [
         message.title(entry.bug)
-        for cells in ([(stale,)], [(stale,), (lost, stale), (stale,)], [(diverged,)])
-        for entry in nights.run(*cells).entries
+        for jobs in ([(stale,)], [(stale,), (lost, stale), (stale,)], [(diverged,)])
+        for entry in nights.run(*jobs).entries
     ]
     assert titles == ["Sessions-stale-read", "Lost_writes-vanished", "Lost_writes-vanished"]
     found = nights.summary(nights.outcomes.nights()[-1])
@@ -774,7 +772,7 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
         fingerprints=("lost_writes/vanished", DIVERGED),
         folder="cart/1",
     )
-    nights.outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
+    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     [entry] = nights.summary(night).entries
     assert message.title(entry.bug) == "Lost write"
@@ -788,7 +786,7 @@ def test_failures_that_were_not_shrunk_join_the_usual_bug(repository: Repository
         [("cart/1", (LOST, DIVERGED)), (None, (LOST,)), (None, ("staleness/old/redis",))], 1
     ):
         answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=folder)
-        nights.outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
+        nights.outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert named(nights.summary(night)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
 

@@ -26,16 +26,16 @@ import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, grouping, small_runs
-from sunder.harness.campaign import pool as cells_of
+from sunder.harness.campaign import pool as jobs_of
 from sunder.harness.campaign.campaign import Campaign
-from sunder.harness.campaign.cells import Cell, CellResult
 from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import junit, message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
-from sunder.harness.campaign.pool import Worker, run_cells
+from sunder.harness.campaign.pool import Worker, run_jobs
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.campaign.worker import Answer, Job, work
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.campaign.worker import Answer, Request, work
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import results
@@ -55,12 +55,12 @@ def refusal(**content: Any) -> str:
     return str(caught.value)
 
 
-def cells(*seeds: int, **flags: Any) -> list[Cell]:
-    return [Cell(resolve({**flags, "seed": seed})) for seed in seeds]
+def jobs(*seeds: int, **flags: Any) -> list[Job]:
+    return [Job(resolve({**flags, "seed": seed})) for seed in seeds]
 
 
-def verdicts(results: list[CellResult]) -> dict[int | None, Valid]:
-    return {r.cell.settings.seed: r.verdict for r in results}
+def verdicts(results: list[JobResult]) -> dict[int | None, Valid]:
+    return {r.job.settings.seed: r.verdict for r in results}
 
 
 def whole_summary(plan: Plan, *, left: int = 0) -> summary.Summary:
@@ -74,7 +74,7 @@ def whole_summary(plan: Plan, *, left: int = 0) -> summary.Summary:
 # The file
 
 
-def test_a_campaign_runs_every_combination_of_its_settings_and_seeds() -> None:
+def test_a_campaign_runs_every_preset_of_its_settings_and_seeds() -> None:
     p = plan(
         workloads=["cart", "set"],
         nemeses=["kill", ["kill", "pause"], "none"],
@@ -82,8 +82,8 @@ def test_a_campaign_runs_every_combination_of_its_settings_and_seeds() -> None:
         seeds=4,
     )
     assert len(p.configurations) == 2 * 3 * 2
-    assert len(p.cells()) == 48
-    assert len({cell.key for cell in p.cells().values()}) == 48
+    assert len(p.jobs()) == 48
+    assert len({job.key for job in p.jobs().values()}) == 48
 
 
 def test_options_from_several_places_are_merged_by_name() -> None:
@@ -106,7 +106,7 @@ def own_options(given: str, **content: Any) -> list[tuple[str, str, dict[str, An
     return [(c.system, c.world, dict(c.options)) for c in p.configurations]
 
 
-def test_each_cell_gets_the_options_of_the_command_line_that_its_system_knows() -> None:
+def test_each_job_gets_the_options_of_the_command_line_that_its_system_knows() -> None:
     upgrade = {"upgrade_to": str(Path(sunder.__file__).parents[1])}
     assert own_options("isolation=snapshot,w=3", workloads=["append", "cart"]) == [
         ("txdb", "sim", {"isolation": "snapshot"}),
@@ -122,31 +122,29 @@ def test_each_cell_gets_the_options_of_the_command_line_that_its_system_knows() 
 
 
 @pytest.mark.parametrize("name", ["isolation", "upgrade_to"])
-def test_an_option_without_an_effect_on_any_cell_is_refused(name: str) -> None:
-    with pytest.raises(UsageError, match=f"unknown option for the cells of night.yaml '{name}'"):
+def test_an_option_without_an_effect_on_any_job_is_refused(name: str) -> None:
+    with pytest.raises(UsageError, match=f"unknown option for the jobs of night.yaml '{name}'"):
         own_options(f"{name}=snapshot", workloads="cart")
 
 
-def test_standard_stands_for_all_standard_combinations() -> None:
-    p = plan(combinations="standard", seeds=1)
-    assert [c.combination for c in p.configurations] == list(COMBINATIONS)
+def test_standard_stands_for_all_standard_presets() -> None:
+    p = plan(presets="standard", seeds=1)
+    assert [c.preset for c in p.configurations] == list(PRESETS)
 
 
-def test_a_mutant_alone_selects_the_combination_that_exposes_it() -> None:
+def test_a_mutant_alone_selects_the_preset_that_exposes_it() -> None:
     configurations = plan(mutants="all", seeds=1).configurations
-    assert {c.mutant: c.combination for c in configurations} == {
-        m.name: m.combination for m in MUTANTS.values()
-    }
+    assert {c.mutant: c.preset for c in configurations} == {m.name: m.preset for m in MUTANTS.values()}
 
 
 def test_the_mutant_none_stands_for_the_unchanged_store() -> None:
-    configurations = plan(mutants=["none", "no-dots"], combinations="quiet", seeds=1).configurations
+    configurations = plan(mutants=["none", "no-dots"], presets="quiet", seeds=1).configurations
     assert [c.mutant for c in configurations] == [None, "no-dots"]
 
 
 def test_a_short_budget_covers_every_configuration() -> None:
     p = plan(workloads=["cart", "set"], seeds=2)
-    assert [(c.settings.workload, c.settings.seed) for c in p.cells().values()][:2] == [
+    assert [(c.settings.workload, c.settings.seed) for c in p.jobs().values()][:2] == [
         ("cart", 1),
         ("set", 1),
     ]
@@ -157,8 +155,8 @@ def test_a_short_budget_covers_every_configuration() -> None:
     [
         ({"workload": "cart"}, "unknown key in night.yaml 'workload': did you mean 'workloads'?"),
         ({"workloads": ["kart"]}, "did you mean 'cart'?"),
-        ({"combinations": ["quiet", "strictt"]}, "did you mean 'strict'?"),
-        ({"combinations": "standart"}, "did you mean 'standard'?"),
+        ({"presets": ["quiet", "strictt"]}, "did you mean 'strict'?"),
+        ({"presets": "standart"}, "did you mean 'standard'?"),
         ({"mutants": "al"}, "did you mean 'all'?"),
         ({"mutants": ["no-dot"]}, "did you mean 'no-dots'?"),
         ({"settings": [{"worklod": 1}]}, "did you mean 'workload'?"),
@@ -194,10 +192,10 @@ def test_a_mistake_in_the_campaign_file_is_reported_in_one_sentence(
     assert told in refusal(**content)
 
 
-def test_the_key_of_a_cell_does_not_depend_on_paths() -> None:
-    (one,) = cells(1, runs="x")
-    (two,) = cells(1, runs="y")
-    (other,) = cells(1, runs="x", options={"w": 1})
+def test_the_key_of_a_job_does_not_depend_on_paths() -> None:
+    (one,) = jobs(1, runs="x")
+    (two,) = jobs(1, runs="y")
+    (other,) = jobs(1, runs="x", options={"w": 1})
     assert one.key == two.key != other.key
     assert one.label == two.label != other.label
 
@@ -205,8 +203,8 @@ def test_the_key_of_a_cell_does_not_depend_on_paths() -> None:
 # Workers
 
 
-def test_every_cell_has_one_result() -> None:
-    found = list(run_cells(cells(1, 2, 3, 7, 8, 107), 2, execute=FAKE))
+def test_every_job_has_one_result() -> None:
+    found = list(run_jobs(jobs(1, 2, 3, 7, 8, 107), 2, execute=FAKE))
     assert verdicts(found) == {
         1: Valid.VALID,
         2: Valid.VALID,
@@ -218,50 +216,50 @@ def test_every_cell_has_one_result() -> None:
     assert {r.attempts for r in found} == {1}
 
 
-def test_a_worker_imports_once_and_runs_many_cells(alone: Path) -> None:
-    list(run_cells(cells(*range(20, 40)), 1, execute=FAKE))
+def test_a_worker_imports_once_and_runs_many_jobs(alone: Path) -> None:
+    list(run_jobs(jobs(*range(20, 40)), 1, execute=FAKE))
     assert len({line.split()[0] for line in (alone / "notes").read_text().splitlines()}) == 1
 
 
-def test_a_cell_that_crashed_its_worker_is_repeated() -> None:
-    found = list(run_cells(cells(1, 14, 2), 1, execute=FAKE))
+def test_a_job_that_crashed_its_worker_is_repeated() -> None:
+    found = list(run_jobs(jobs(1, 14, 2), 1, execute=FAKE))
     assert verdicts(found) == {1: Valid.VALID, 2: Valid.VALID, 14: Valid.VALID}
-    assert {r.cell.settings.seed: r.attempts for r in found}[14] == 2
+    assert {r.job.settings.seed: r.attempts for r in found}[14] == 2
 
 
-def test_a_cell_that_always_crashes_is_a_harness_error_with_its_last_output() -> None:
-    found = list(run_cells(cells(1, 13, 2), 2, execute=FAKE))
+def test_a_job_that_always_crashes_is_a_harness_error_with_its_last_output() -> None:
+    found = list(run_jobs(jobs(1, 13, 2), 2, execute=FAKE))
     assert verdicts(found) == {1: Valid.VALID, 2: Valid.VALID, 13: Valid.HARNESS_ERROR}
-    crashed = next(r for r in found if r.cell.settings.seed == 13)
+    crashed = next(r for r in found if r.job.settings.seed == 13)
     assert crashed.attempts == 2
     assert "last words" in crashed.answer.error
 
 
 def test_an_exception_is_a_harness_error_with_its_traceback() -> None:
-    (broken,) = run_cells(cells(9), 1, execute=FAKE)
+    (broken,) = run_jobs(jobs(9), 1, execute=FAKE)
     assert broken.verdict is Valid.HARNESS_ERROR
     assert "RuntimeError: the harness tripped" in broken.answer.error
 
 
 @pytest.mark.slow
 def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cells_of, "GRACE_SECONDS", 0.0)
-    hung, fine = cells(16, time="1s", recovery_time="1s"), cells(1, time="1h")
-    found = list(run_cells([*hung, *fine], 1, execute=FAKE))
+    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", 0.0)
+    hung, fine = jobs(16, time="1s", recovery_time="1s"), jobs(1, time="1h")
+    found = list(run_jobs([*hung, *fine], 1, execute=FAKE))
     assert verdicts(found) == {16: Valid.HARNESS_ERROR, 1: Valid.VALID}
 
 
-def test_a_cell_in_the_emulated_machine_has_time_to_build_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cells_of, "GRACE_SECONDS", -2.0)
+def test_a_job_in_the_emulated_machine_has_time_to_build_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", -2.0)
     late, built = (
-        cells(1, time="1s", recovery_time="1s", world=world, system="etcd") for world in ("docker", "vm")
+        jobs(1, time="1s", recovery_time="1s", world=world, system="etcd") for world in ("docker", "vm")
     )
-    found = list(run_cells([*late, *built], 1, execute=FAKE))
+    found = list(run_jobs([*late, *built], 1, execute=FAKE))
     assert [r.verdict for r in found] == [Valid.HARNESS_ERROR, Valid.VALID]
 
 
 def test_closing_the_iterator_stops_the_workers(alone: Path) -> None:
-    running = run_cells(cells(*range(100, 106)), 1, execute=FAKE)
+    running = run_jobs(jobs(*range(100, 106)), 1, execute=FAKE)
     next(running)
     running.close()
     process = int((alone / "notes").read_text().split()[0])
@@ -274,12 +272,12 @@ def test_an_unknown_branch_is_refused_before_the_night() -> None:
     assert "has no such commit" in refused(["campaign", "night.yaml", "--since", "origin/nothing"])
 
 
-def test_running_cells_end_with_the_budget() -> None:
-    slow = run_cells(cells(1, 2), 1, execute=FAKE, is_late=lambda: True)
+def test_running_jobs_end_with_the_budget() -> None:
+    slow = run_jobs(jobs(1, 2), 1, execute=FAKE, is_late=lambda: True)
     assert list(slow) == []
 
 
-def test_running_cells_are_stopped_at_the_same_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_jobs_are_stopped_at_the_same_time(monkeypatch: pytest.MonkeyPatch) -> None:
     stop, both, met = Worker.stop, Barrier(2), list[Worker]()
 
     def stop_together(worker: Worker) -> None:
@@ -289,15 +287,15 @@ def test_running_cells_are_stopped_at_the_same_time(monkeypatch: pytest.MonkeyPa
         stop(worker)
 
     monkeypatch.setattr(Worker, "stop", stop_together)
-    assert list(run_cells(cells(1, 2), 2, execute=FAKE, is_late=lambda: True)) == []
+    assert list(run_jobs(jobs(1, 2), 2, execute=FAKE, is_late=lambda: True)) == []
     assert len(met) == 2
 
 
-def test_no_cell_begins_after_the_budget() -> None:
-    assert list(run_cells(cells(1, 2), 1, execute=FAKE, go_on=lambda: False)) == []
+def test_no_job_begins_after_the_budget() -> None:
+    assert list(run_jobs(jobs(1, 2), 1, execute=FAKE, go_on=lambda: False)) == []
 
 
-def test_passing_cells_leave_a_row_and_failing_ones_a_folder() -> None:
+def test_passing_jobs_leave_a_row_and_failing_ones_a_folder() -> None:
     p = plan(seeds="5..8")
     run_night(p)
     kept = [path.name for path in (p.folder / "cart").iterdir()]
@@ -325,12 +323,12 @@ def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
 
 @pytest.mark.slow
 def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
-    p = plan(mutants=["none", "no-dots"], combinations="quiet", seeds=[7, 8])
+    p = plan(mutants=["none", "no-dots"], presets="quiet", seeds=[7, 8])
     run_night(p)
     found = {results.read_run(path).settings.mutant for path in (p.folder / "quiet").iterdir()}
     assert found == {None, "no-dots"}
     assert results.read_run((p.folder / "latest").resolve()).settings.mutant is None
-    green = plan(mutants=["no-dots"], combinations="quiet", seeds=[7], name="green")
+    green = plan(mutants=["no-dots"], presets="quiet", seeds=[7], name="green")
     run_night(green)
     assert not (green.folder / "latest").exists()
 
@@ -365,14 +363,14 @@ def test_a_failure_leaves_time_to_shrink_it_and_to_search_for_its_cause(
 ) -> None:
     seen: list[tuple[bool, bool]] = []
 
-    def run_cells(*_: object, go_on: Any, is_late: Any, **_more: object) -> Generator[CellResult]:
+    def run_jobs(*_: object, go_on: Any, is_late: Any, **_more: object) -> Generator[JobResult]:
         for left_seconds in (5_000, 1_500, 500):
             night.end = time.monotonic() + left_seconds
             seen.append((go_on(), is_late()))
         yield from ()
 
     p = msgspec.structs.replace(plan(seeds=1), budget_seconds=10_000)
-    with closing(Campaign(p, resume=False, run_cells=run_cells)) as night:
+    with closing(Campaign(p, resume=False, run_jobs=run_jobs)) as night:
         night.failed_at = failed_at
         assert list(night.results()) == []
     assert seen == expected
@@ -392,7 +390,7 @@ def test_a_file_that_lists_nothing_runs_nothing(content: dict[str, Any]) -> None
         config.plan(content, name="night", source="night.yaml")
 
 
-def test_an_outdated_planted_bug_affects_only_its_own_cells(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_outdated_planted_bug_affects_only_its_own_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     bug = MUTANTS["no-dots"]
     patch = msgspec.structs.replace(bug.patches[0], old="what the store says no more")
     monkeypatch.setitem(MUTANTS, "no-dots", msgspec.structs.replace(bug, patches=(patch,)))
@@ -400,11 +398,11 @@ def test_an_outdated_planted_bug_affects_only_its_own_cells(monkeypatch: pytest.
     assert len(run_night(p)) == 12
     night = whole_summary(p)
     assert (night.clean[Valid.VALID], night.exit_code) == (3, 255)
-    assert [(entry.bug.id, entry.cells) for entry in night.entries] == [("machine/planted bug", 9)]
+    assert [(entry.bug.id, entry.jobs) for entry in night.entries] == [("machine/planted bug", 9)]
 
 
 def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
-    """Maps the seed of each finished cell to its number of attempts, its verdict with an explanation, and its run
+    """Maps the seed of each finished job to its number of attempts, its verdict with an explanation, and its run
     folder."""
     file = folder / campaigns.DATABASE
     if not file.exists():
@@ -417,7 +415,7 @@ def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
             return {}
 
 
-def test_kill_9_loses_only_the_running_cell(alone: Path) -> None:
+def test_kill_9_loses_only_the_running_job(alone: Path) -> None:
     (alone / "night.yaml").write_text("seeds: [1, 2, 3, 16, 4]\n")
     script = (
         "import sunder.harness.campaign.scheduler as c; c.EXECUTE = 'fake_runner:run';"
@@ -460,7 +458,7 @@ def test_the_progress_of_a_running_night_is_reported() -> None:
     p, seen = plan(seeds=5), list[str]()
     with closing(Campaign(p, resume=False)) as running:
         list(running.results(seen.append))
-    assert seen[0] == "0 of 5 cells; running workload=cart seed 1"
+    assert seen[0] == "0 of 5 jobs; running workload=cart seed 1"
 
 
 def test_a_worker_ends_when_its_campaign_is_killed() -> None:
@@ -500,9 +498,9 @@ def test_a_campaign_database_with_an_endless_view_is_refused(tmp_path: Path) -> 
 # Summaries
 
 
-def record(outcomes: Outcomes, night: Any, cell: Cell, verdict: Valid, *fingerprints: str) -> None:
+def record(outcomes: Outcomes, night: Any, job: Job, verdict: Valid, *fingerprints: str) -> None:
     answer = Answer(verdict=verdict, message=f"it is {verdict}", fingerprints=fingerprints)
-    outcomes.record(night, CellResult(cell, answer))
+    outcomes.record(night, JobResult(job, answer))
 
 
 @pytest.mark.parametrize(
@@ -516,17 +514,15 @@ def record(outcomes: Outcomes, night: Any, cell: Cell, verdict: Valid, *fingerpr
         ([], 2),
     ],
 )
-def test_the_worst_cell_decides_the_exit_code_of_a_night(
-    tmp_path: Path, seen: list[Valid], code: int
-) -> None:
+def test_the_worst_job_decides_the_exit_code_of_a_night(tmp_path: Path, seen: list[Valid], code: int) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, len(seen))
-        for cell, verdict in zip(cells(*range(len(seen))), seen, strict=True):
-            record(outcomes, night, cell, verdict)
+        for job, verdict in zip(jobs(*range(len(seen))), seen, strict=True):
+            record(outcomes, night, job, verdict)
         grouping.group_alike(outcomes, night)
-        whole = summary.summarise(tmp_path, outcomes, night, planned=[cells(1)[0]])
+        whole = summary.summarise(tmp_path, outcomes, night, planned=[jobs(1)[0]])
     assert whole.exit_code == code
-    assert ("1 configuration proved nothing: see the unknown cells" in message.text(whole)) == (
+    assert ("1 configuration proved nothing: see the unknown jobs" in message.text(whole)) == (
         Valid.UNKNOWN in seen and Valid.VALID not in seen
     )
 
@@ -534,13 +530,13 @@ def test_the_worst_cell_decides_the_exit_code_of_a_night(
 @pytest.mark.parametrize(
     ("seen", "left", "code", "tag", "said"),
     [
-        ([Valid.VALID, Valid.INVALID], 0, 0, None, "found in 1 of 2 cells"),
-        ([Valid.VALID, Valid.VALID], 0, 1, "failure", "not found in 2 cells"),
-        ([Valid.VALID], 1, 2, "skipped", "not found in 1 cells so far"),
+        ([Valid.VALID, Valid.INVALID], 0, 0, None, "found in 1 of 2 jobs"),
+        ([Valid.VALID, Valid.VALID], 0, 1, "failure", "not found in 2 jobs"),
+        ([Valid.VALID], 1, 2, "skipped", "not found in 1 jobs so far"),
         (
             [Valid.VALID, Valid.HARNESS_ERROR],
             *(0, 255, "error skipped"),
-            "not found in 2 cells, of which 1 ended in a harness error",
+            "not found in 2 jobs, of which 1 ended in a harness error",
         ),
     ],
     ids=["found", "not found", "not found yet", "broken"],
@@ -550,8 +546,8 @@ def test_a_planted_bug_that_was_found_does_not_fail_the_night(
 ) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, len(seen) + left)
-        for cell, verdict in zip(cells(*range(len(seen)), mutant="no-dots"), seen, strict=True):
-            record(outcomes, night, cell, verdict)
+        for job, verdict in zip(jobs(*range(len(seen)), mutant="no-dots"), seen, strict=True):
+            record(outcomes, night, job, verdict)
         grouping.group_alike(outcomes, night, complete=left == 0)
         whole = summary.summarise(tmp_path, outcomes, night, left=left)
         cases = ElementTree.fromstring(junit.xml(whole))[0].findall("testcase")
@@ -562,28 +558,28 @@ def test_a_planted_bug_that_was_found_does_not_fail_the_night(
     assert "".join(cases[-1].itertext()).strip() == said
 
 
-def test_the_headline_and_junit_count_the_cells_that_ran(tmp_path: Path) -> None:
+def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "campaign.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 7)
-        for cell in cells(1, 2, 3):
-            record(outcomes, night, cell, Valid.VALID)
+        for job in jobs(1, 2, 3):
+            record(outcomes, night, job, Valid.VALID)
         planted = (Valid.INVALID, Valid.INVALID, Valid.VALID, Valid.UNKNOWN)
-        for cell, verdict in zip(cells(1, 2, 3, 4, mutant="no-dots"), planted, strict=True):
-            record(outcomes, night, cell, verdict)
+        for job, verdict in zip(jobs(1, 2, 3, 4, mutant="no-dots"), planted, strict=True):
+            record(outcomes, night, job, verdict)
         whole = summary.summarise(tmp_path, outcomes, night)
         suite = ElementTree.fromstring(junit.xml(whole))[0]
-    assert message.rest(whole) == "3 of 3 cells passed; 1 of 1 planted bug found."
+    assert message.rest(whole) == "3 of 3 jobs passed; 1 of 1 planted bug found."
     told = {
         (case.get("classname"), case.get("name")): [c.tag for c in case if c.tag != "system-out"]
         for case in suite.findall("testcase")
     }
-    (clean,) = cells(1)
+    (clean,) = jobs(1)
     assert told == {("planted bugs", "no-dots is found"): [], ("dynamo", clean.label): []}
 
 
 def test_a_night_that_reached_its_time_limit_does_not_pass() -> None:
     told = campaign("seeds: [1, 2]", "--budget", "0.000001s", code=2).err
-    assert "the budget is spent; 2 cells were not run" in told
+    assert "the budget is spent; 2 jobs were not run" in told
     assert "incomplete" not in printed(["campaign", "night.yaml", "--workers", "1"]).err
 
 
@@ -599,8 +595,8 @@ def test_the_summary_stays_below_a_mebibyte_with_failures_first(tmp_path: Path) 
         outcomes.connection.execute("BEGIN")
         outcomes.connection.commit()
         for number in range(300):
-            (cell,) = cells(number, keys=number + 1)
-            record(outcomes, night, cell, Valid.INVALID, f"lost_writes/{number}/" + "kill" * 1_000)
+            (job,) = jobs(number, keys=number + 1)
+            record(outcomes, night, job, Valid.INVALID, f"lost_writes/{number}/" + "kill" * 1_000)
         grouping.group_alike(outcomes, night)
         text = message.markdown(summary.summarise(tmp_path, outcomes, night, left=300))
     assert len(text.encode()) < 1 << 20
@@ -616,13 +612,13 @@ def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     assert "--seed 7" in Path("runs/night/summary.md").read_text()
 
 
-def test_the_remaining_cells_can_be_resumed_after_the_time_limit() -> None:
+def test_the_remaining_jobs_can_be_resumed_after_the_time_limit() -> None:
     told = campaign("seeds: 3", "--budget", "0.000001s", code=2)
     assert "1 configuration did not run in time" in told.out
     assert "`sunder campaign night.yaml --resume`" in told.err
     said = printed(["campaign", "night.yaml", "--budget", "0.000001s", "--runs", "else where"], 2).err
     assert "`sunder campaign night.yaml --runs 'else where' --resume`" in said
-    assert "3 of 3 cells passed" in printed(["campaign", "night.yaml", "--resume", "--workers", "1"]).out
+    assert "3 of 3 jobs passed" in printed(["campaign", "night.yaml", "--resume", "--workers", "1"]).out
 
 
 def test_ctrl_c_exits_with_130_and_prints_how_to_continue(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -684,7 +680,7 @@ def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> N
     with closing(Outcomes(Path("saved.sqlite"))) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
         answer = Answer(verdict=Valid.INVALID, message="lost")
-        outcomes.record(night, CellResult(Cell(resolve({"seed": 1})), answer))
+        outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
         grouping.group_alike(outcomes, night)
         outcomes.connection.execute(damage)
     Path("runs/night").mkdir(parents=True)
@@ -715,7 +711,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
 
     monkeypatch.setattr(on_nodes, "shrink", shrink)
     settings = resolve({"system": "etcd", "workload": "register", "world": "docker", "seed": 7})
-    answer = work(Job(settings=settings, runs=str(tmp_path)), fake_runner.run)
+    answer = work(Request(settings=settings, runs=str(tmp_path)), fake_runner.run)
     assert (answer.verdict, answer.error) == (Valid.INVALID, "")
     assert answer.folder is not None
     Shrinker().shrink(Path(answer.folder), settings)
@@ -753,7 +749,7 @@ def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest
 
 
 @pytest.mark.parametrize(("world", "order"), [("sim", [7, "shrink", 5]), ("docker", [7, 5, "shrink"])])
-def test_failures_on_real_nodes_are_shrunk_after_all_cells_have_run(
+def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
     world: str, order: list[Any], alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     happened: list[Any] = []
@@ -763,13 +759,13 @@ def test_failures_on_real_nodes_are_shrunk_after_all_cells_have_run(
         return []
 
     monkeypatch.setattr(Worker, "shrink", note)
-    for result in run_cells(cells(7, 5, world=world), 1, runs=str(alone)):
-        happened.append(result.cell.settings.seed)
+    for result in run_jobs(jobs(7, 5, world=world), 1, runs=str(alone)):
+        happened.append(result.job.settings.seed)
     assert happened == order
     happened.clear()
-    for result in run_cells(cells(7, 5, world=world), 1, runs=str(alone), go_on=lambda: not happened):
-        happened.append(result.cell.settings.seed)
-    assert happened == [7, "shrink"]  # also if the budget ends before the other cells
+    for result in run_jobs(jobs(7, 5, world=world), 1, runs=str(alone), go_on=lambda: not happened):
+        happened.append(result.job.settings.seed)
+    assert happened == [7, "shrink"]  # also if the budget ends before the other jobs
 
 
 def test_a_long_answer_of_a_database_does_not_end_the_night() -> None:
@@ -787,7 +783,7 @@ def test_a_suggested_command_names_no_file_from_the_campaign_database(alone: Pat
     with closing(Outcomes(folder / campaigns.DATABASE)) as outcomes:
         night = outcomes.begin("2026-12-22T01:00:00Z", "abc", 1)
         answer = Answer(verdict=Valid.INVALID, message="invalid", fingerprints=("lost_writes/lost",))
-        outcomes.record(night, CellResult(Cell(settings), answer))
+        outcomes.record(night, JobResult(Job(settings), answer))
         grouping.group_alike(outcomes, night)
     told = printed(["bugs", "night.yaml"]).out
     assert "--world ssh --seed 7 --hosts FILE" in told
@@ -795,5 +791,5 @@ def test_a_suggested_command_names_no_file_from_the_campaign_database(alone: Pat
 
 
 def test_dry_run_prints_the_configurations_and_writes_nothing() -> None:
-    assert campaign("seeds: 2\ncombinations: quiet", "--dry-run").out == "combination=quiet  2 seeds\n"
+    assert campaign("seeds: 2\npresets: quiet", "--dry-run").out == "preset=quiet  2 seeds\n"
     assert not Path("runs").exists()

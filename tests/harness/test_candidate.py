@@ -13,7 +13,7 @@ from sunder.harness.run.configuration import resolve
 from sunder.harness.run.test import Outcome
 from sunder.nemeses.schedule import Schedule
 
-SHORT = {"combination": "register", "time": "2s", "seed": 3}
+SHORT = {"preset": "register", "time": "2s", "seed": 3}
 
 
 def clients_of(outcome: Outcome) -> list[tuple[object, ...]]:

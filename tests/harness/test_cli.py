@@ -353,7 +353,7 @@ def test_warnings_about_coroutines_that_never_started_are_hidden(fake: Any) -> N
     assert seen == []
 
 
-@pytest.mark.parametrize("kind", ["combination", "workload", "nemesis", "checker", "mutant"])
+@pytest.mark.parametrize("kind", ["preset", "workload", "nemesis", "checker", "mutant"])
 def test_list_describes_each_name(kind: str) -> None:
     told = run.list_descriptions(kind)
     assert set(told) == set(REGISTRIES[kind])

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from commands import environment, python
 
-RED = ["run", "--mutant", "no-dots", "--combination", "quiet", "--time", "3s", "--seed", "1"]
+RED = ["run", "--mutant", "no-dots", "--preset", "quiet", "--time", "3s", "--seed", "1"]
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def outcome(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
 
 
 def test_a_seed_gives_the_same_bytes_whatever_the_hash_seed(place: Path) -> None:
-    words = ["run", "--combination", "cart", "--time", "3s", "--seed", "4", "--json"]
+    words = ["run", "--preset", "cart", "--time", "3s", "--seed", "4", "--json"]
     one = outcome(sunder(place, *words, PYTHONHASHSEED="1"))
     two = outcome(sunder(place, *words, PYTHONHASHSEED="2"))
     assert one["path"] != two["path"]
@@ -209,7 +209,7 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
 @pytest.mark.slow
 def test_a_campaign_in_the_simulator_finds_the_planted_bug_and_passes_the_clean_store(place: Path) -> None:
     (place / "night.yaml").write_text(
-        "combinations: quiet\nmutants: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
+        "presets: quiet\nmutants: [none, no-dots]\nseeds: 3\ndefaults: {time: 2s}\nworkers: 2\n"
     )
     done = sunder(place, "campaign", "night.yaml")
     assert done.returncode == 0, done.stdout + done.stderr

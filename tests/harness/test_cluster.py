@@ -23,8 +23,8 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import batch, config, scheduler, versions
 from sunder.harness.campaign import dask as cluster
 from sunder.harness.campaign.campaign import Campaign
-from sunder.harness.campaign.cells import Cell, CellResult
-from sunder.harness.campaign.worker import Answer, Job
+from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.worker import Answer, Request
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.reproduce.confidence import Rate
@@ -45,9 +45,9 @@ def processes() -> Generator[None]:
 
 
 def answers(*seeds: int, seconds: float = 60.0) -> list[Answer]:
-    """Runs the cells as a Dask worker does."""
-    jobs = [Job(settings=resolve({"seed": seed}), runs="runs") for seed in seeds]
-    reply = batch.run(environment.build(), FAKE, batch.pack(jobs), seconds)
+    """Runs the jobs as a Dask worker does."""
+    requests = [Request(settings=resolve({"seed": seed}), runs="runs") for seed in seeds]
+    reply = batch.run(environment.build(), FAKE, batch.pack(requests), seconds)
     assert isinstance(reply, bytes)
     return batch.unpack(reply)
 
@@ -59,7 +59,7 @@ def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
     assert failed.verdict is Valid.INVALID
     assert failed.folder is not None
     assert not Path(failed.folder).exists()
-    here = batch.unpack_folder(failed, Cell(resolve({"seed": 7})), "my runs").folder
+    here = batch.unpack_folder(failed, Job(resolve({"seed": 7})), "my runs").folder
     assert here is not None
     assert here.startswith("my runs/cart/")
     assert (Path(here) / "history.jsonl").is_file()
@@ -72,7 +72,7 @@ def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
 def test_a_verdict_is_kept_if_the_disk_has_no_space_for_the_folder(alone: Path) -> None:
     (sent,) = answers(7)
     (alone / "full").write_text("")
-    answer = batch.unpack_folder(sent, Cell(resolve({"seed": 7})), "full")
+    answer = batch.unpack_folder(sent, Job(resolve({"seed": 7})), "full")
     assert (answer.verdict, answer.folder) == (Valid.INVALID, None)
     assert "could not be written" in answer.error
 
@@ -88,12 +88,12 @@ def test_a_folder_that_is_too_large_to_send_is_mentioned_in_the_outcome(
 
 
 @pytest.mark.usefixtures("processes")
-def test_a_batch_returns_unstarted_cells_when_its_time_is_up() -> None:
+def test_a_batch_returns_unstarted_jobs_when_its_time_is_up() -> None:
     assert answers(1, 2, 3, seconds=0) == []
 
 
 @pytest.mark.usefixtures("processes")
-def test_a_worker_continues_after_a_cell_crashed_its_process() -> None:
+def test_a_worker_continues_after_a_job_crashed_its_process() -> None:
     crashed, passed = answers(13, 1)
     assert crashed.message == "The worker crashed (exit code 3)."
     assert "last words" in crashed.error
@@ -103,10 +103,10 @@ def test_a_worker_continues_after_a_cell_crashed_its_process() -> None:
 @pytest.mark.usefixtures("processes")
 def test_a_batch_can_run_another_version_of_the_code(tmp_path: Path) -> None:
     variant = apply.apply(MUTANTS["no-dots"], tmp_path / "copy")
-    jobs = batch.pack([Job(settings=resolve({"combination": "quiet", "seed": 1}))])
+    requests = batch.pack([Request(settings=resolve({"preset": "quiet", "seed": 1}))])
     found: list[Valid] = []
     for code in (batch.pack_folders(variant.environment({})), b""):
-        reply = batch.run(environment.build(), RUNNER, jobs, 60.0, code)
+        reply = batch.run(environment.build(), RUNNER, requests, 60.0, code)
         assert isinstance(reply, bytes)
         found += [answer.verdict for answer in batch.unpack(reply)]
     assert found == [Valid.INVALID, Valid.VALID]
@@ -186,7 +186,7 @@ def dask(tmp_path: Path) -> Generator[Machines]:
 
 
 def begun(alone: Path, seed: int) -> int | None:
-    """Returns the PID of the Dask worker that runs the cell with this seed. Returns None if the cell has not
+    """Returns the PID of the Dask worker that runs the job with this seed. Returns None if the job has not
     started."""
     notes = alone / "notes"
     for line in notes.read_text().splitlines() if notes.exists() else ():
@@ -210,10 +210,10 @@ def campaign(address: str) -> subprocess.Popen[str]:
     )
 
 
-def ends(results: Iterator[CellResult]) -> dict[str, Any]:
-    """The results of all cells, without times, paths and attempts."""
+def ends(results: Iterator[JobResult]) -> dict[str, Any]:
+    """The results of all jobs, without times, paths and attempts."""
     found = [
-        (r.cell.key, (r.verdict, r.answer.message, r.answer.fingerprints, r.answer.events, r.answer.trace))
+        (r.job.key, (r.verdict, r.answer.message, r.answer.fingerprints, r.answer.events, r.answer.trace))
         for r in results
     ]
     assert len(found) == len(dict(found))
@@ -221,8 +221,8 @@ def ends(results: Iterator[CellResult]) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_every_cell_has_one_outcome_although_workers_die_and_join(alone: Path, dask: Machines) -> None:
-    seeds = [17, 117, *range(1, 9), *range(201, 209), 314]  # the first two cells hang once
+def test_every_job_has_one_outcome_although_workers_die_and_join(alone: Path, dask: Machines) -> None:
+    seeds = [17, 117, *range(1, 9), *range(201, 209), 314]  # the first two jobs hang once
     (alone / "night.yaml").write_text(f"seeds: {seeds}\nagain: 0\n")
     dask.worker()
     dask.worker()
@@ -232,7 +232,7 @@ def test_every_cell_has_one_outcome_although_workers_die_and_join(alone: Path, d
         assert first != second
         os.kill(first, signal.SIGKILL)
         dask.worker()
-        # One worker still hangs, so the new worker runs all other cells.
+        # One worker still hangs, so the new worker runs all other jobs.
         wait_for(lambda: len(stored(alone / "runs/night")) == len(seeds) - 1)
         os.kill(second, signal.SIGKILL)
         _, complaints = night.communicate(timeout=240)
@@ -252,7 +252,7 @@ def test_every_cell_has_one_outcome_although_workers_die_and_join(alone: Path, d
     assert sorted(path.name.rpartition("-")[2] for path in kept) == ["207", "7"]
     assert all((path / "report.html").is_file() for path in kept)
     with closing(Campaign(config.read(Path("night.yaml"), runs="here"), resume=False)) as local:
-        here = {r.cell.settings.seed: (r.verdict, r.answer.message) for r in local.results()}
+        here = {r.job.settings.seed: (r.verdict, r.answer.message) for r in local.results()}
     assert here == {seed: (verdict, message) for seed, (_, verdict, message, _) in told.items()}
 
 
@@ -269,7 +269,7 @@ def test_the_simulator_gives_the_same_results_on_other_machines(
     dask.worker(threads=2, PYTHONHASHSEED="7")
     with (
         cluster.connected(dask.address, lambda told: None) as machines,
-        closing(Campaign(plan, resume=False, run_cells=machines.run_cells)) as remote,
+        closing(Campaign(plan, resume=False, run_jobs=machines.run_jobs)) as remote,
     ):
         there = ends(remote.results())
     with closing(Campaign(plan, resume=False)) as local:
@@ -297,13 +297,13 @@ def test_a_night_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: 
     )
     done = {*stored(alone / "runs/night")}
     with closing(Campaign(config.read(Path("night.yaml")), resume=True)) as local:
-        rest = {r.cell.settings.seed for r in local.results()}
+        rest = {r.job.settings.seed for r in local.results()}
     assert done | rest == {1, 2, 3, 17}
     assert not done & rest
 
 
 @pytest.mark.slow
-def test_a_worker_with_another_build_gets_no_cells(alone: Path, dask: Machines) -> None:
+def test_a_worker_with_another_build_gets_no_jobs(alone: Path, dask: Machines) -> None:
     (alone / "other.py").write_text("WORKLOADS = ()\n")
     dask.worker(SUNDER_PLUGINS=str(alone / "other.py"), FAKE_NOTES=str(alone / "others"))
     (alone / "night.yaml").write_text("seeds: 2\n")
@@ -316,11 +316,9 @@ def test_a_worker_with_another_build_gets_no_cells(alone: Path, dask: Machines) 
 
     with (
         cluster.connected(dask.address, tell) as machines,
-        closing(
-            Campaign(config.read(Path("night.yaml")), resume=False, run_cells=machines.run_cells)
-        ) as night,
+        closing(Campaign(config.read(Path("night.yaml")), resume=False, run_jobs=machines.run_jobs)) as night,
     ):
-        assert {r.cell.settings.seed for r in night.results()} == {1, 2}
+        assert {r.job.settings.seed for r in night.results()} == {1, 2}
     (message,) = told
     assert f"runs {environment.build()}, plugin other.py" in message
     assert message.endswith("fix that, then restart the worker")

@@ -53,7 +53,7 @@ class Client(sunder.Client):
 
 
 def ended(
-    answers: Answers, promise: str, *, follow_leader: str = "none", **settings: Any
+    answers: Answers, guarantee: str, *, follow_leader: str = "none", **settings: Any
 ) -> dict[str, Verdict]:
     """Writes 5 and then 7, and runs the last phases of a test. Returns the verdicts of the checkers about data."""
     world = VirtualWorld()
@@ -63,13 +63,15 @@ def ended(
 
     own = {
         "answer": answer,
-        "promises": {"register": promise},
+        "guarantees": {"register": guarantee},
         "follow_leader": follow_leader,
     }
     kind = type("Toy", (Client,), own)
     chosen = Settings(workload="register", nodes=3, world="docker", **settings)
     system: Any = type("Replicated", (sunder.System,), {"client": kind})(chosen)
-    header = Header(system="toy", workload="register", nodes=world.nodes, guarantees=system.guarantees())
+    header = Header(
+        system="toy", workload="register", nodes=world.nodes, guarantees=system.build_guarantees()
+    )
     journal = MemoryJournal(header)
     recorder = Recorder(journal, world.now_ns)
 
@@ -134,7 +136,7 @@ def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
     assert "n2 still differed from the other nodes on 1 of 1 keys" in found["convergence"].reason
 
 
-def test_the_option_limits_a_database_that_promises_no_convergence() -> None:
+def test_the_option_limits_a_database_that_guarantees_no_convergence() -> None:
     assert not ended(behind_until(4), "linearizable")["convergence"].judged
     assert ended(behind_until(4), "linearizable", convergence_max_seconds=2)["convergence"].fails
 

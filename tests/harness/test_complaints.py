@@ -245,7 +245,7 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
-    outcome = runner.run(resolve({"combination": "handoff-only", "seed": 1, "time": 5}))
+    outcome = runner.run(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
     [look] = outcome.history.observed("logs")
     assert look.end == len(outcome.history) - 1
     assert look.value == {node: [] for node in outcome.history.header.nodes}
@@ -256,9 +256,9 @@ def test_the_history_ends_with_the_errors_of_the_logs() -> None:
 @pytest.mark.slow
 def test_a_bug_that_only_the_log_shows_is_found() -> None:
     # The store with the bug runs in another process.
-    from sunder.harness.campaign.cells import Cell
-    from sunder.harness.campaign.pool import run_cells
+    from sunder.harness.campaign.jobs import Job
+    from sunder.harness.campaign.pool import run_jobs
 
-    cell = Cell(resolve({"mutant": "count-what-is-gone", "combination": "handoff-only", "seed": 1}))
-    [result] = list(run_cells([cell], 1))
+    job = Job(resolve({"mutant": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
+    [result] = list(run_jobs([job], 1))
     assert [f.split("/")[:2] for f in result.answer.fingerprints] == [["logs", "traceback"]]

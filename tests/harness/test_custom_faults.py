@@ -217,7 +217,7 @@ def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None
     )
     [broken] = properties(result).anomalies
     assert (broken.kind, broken.key) == ("contradiction", "one_name")
-    assert broken.message.startswith("Broken promise: All nodes agree on the first value. For first, n")
+    assert broken.message.startswith("Broken guarantee: All nodes agree on the first value. For first, n")
 
 
 @pytest.mark.docker

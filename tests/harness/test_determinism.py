@@ -20,7 +20,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, grouping, scheduler
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.outcomes import summary
-from sunder.harness.campaign.worker import Job, work
+from sunder.harness.campaign.worker import Request, work
 from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.machine import exits
 from sunder.harness.planted_bugs import apply, catalog
@@ -96,9 +96,9 @@ def test_scattered_memory_changes_the_order_of_addresses() -> None:
     assert len(seen) > 1
 
 
-def test_a_valid_cell_that_does_not_repeat_is_a_harness_error(second: SecondProcess) -> None:
-    job = Job(settings=Settings(workload="uuid4", seed=1), twice=True)
-    answer = work(job, execute, second)
+def test_a_valid_job_that_does_not_repeat_is_a_harness_error(second: SecondProcess) -> None:
+    request = Request(settings=Settings(workload="uuid4", seed=1), twice=True)
+    answer = work(request, execute, second)
     assert answer.verdict is Valid.HARNESS_ERROR
     assert answer.again is not None and answer.again.startswith("the hash of all messages ")
     assert answer.message.startswith("harness-error: harness: two runs with the same seed differ: the hash")
@@ -116,28 +116,28 @@ def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess
     )
 
 
-def test_a_valid_cell_is_repeated_only_on_request(second: SecondProcess) -> None:
+def test_a_valid_job_is_repeated_only_on_request(second: SecondProcess) -> None:
     settings = Settings(workload="nothing", seed=1)
-    asked = [work(Job(settings=settings, twice=t), execute, second).again for t in (None, False, True)]
+    asked = [work(Request(settings=settings, twice=t), execute, second).again for t in (None, False, True)]
     assert asked == [None, None, "same"]
 
 
-def test_a_campaign_repeats_a_share_of_its_cells(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", PATH)
     monkeypatch.setenv("LEAK", "uuid4")
     monkeypatch.setattr(scheduler, "EXECUTE", "leaky_runs:execute")
     content = {"seeds": 6, "workers": 1, "again": 0.5, "nemeses": ["none"]}
     plan = config.plan(content, name="night", source="night.yaml", runs=str(tmp_path))
     with closing(Campaign(plan, resume=False)) as running:
-        found = {r.cell.settings.seed: r for r in running.results()}
+        found = {r.job.settings.seed: r for r in running.results()}
         grouping.group_alike(running.outcomes, running.night)
         night = summary.summarise(plan.folder, running.outcomes, running.night)
-    sampled = {n for n, r in found.items() if r.cell.is_sampled(0.5)}
+    sampled = {n for n, r in found.items() if r.job.is_sampled(0.5)}
     assert 0 < len(sampled) < 6
     assert {n for n, r in found.items() if r.verdict is Valid.HARNESS_ERROR} == sampled
     assert all(r.attempts == 1 for r in found.values())
     assert (night.repeated, night.exit_code) == (0, exits.HARNESS_ERROR)
-    assert [entry.cells for entry in night.entries] == [len(sampled)]
+    assert [entry.jobs for entry in night.entries] == [len(sampled)]
 
 
 def test_a_share_is_a_number_from_0_to_1() -> None:
@@ -153,11 +153,11 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
         message="",
         mirrors="",
         patches=(apply.Patch("store/gossip.py", old, new), *others),
-        combination="quiet",
+        preset="quiet",
         seen_by=(),
     )
     with apply.copied(mutant) as variant:
-        words = ("run", "--combination", "quiet", "--time", "5s", "--seed", "1")
+        words = ("run", "--preset", "quiet", "--time", "5s", "--seed", "1")
         return python(*apply.command(*words)[1:], at=place, **variant.environment({}))
 
 

@@ -40,8 +40,11 @@ def test_the_option_unrestricted_lifts_the_budget_and_the_guarantees() -> None:
     lifted = resolve(
         {"nemesis": "wipe,rollback", "workload": "register", "options": {"w": 1}, "unrestricted": True}
     )
-    assert dynamo.Dynamo(kept).guarantees()["lost_writes"] == "causal"
-    assert not {"lost_writes", "resurrection", "set_full", "cart"} & dynamo.Dynamo(lifted).guarantees().keys()
+    assert dynamo.Dynamo(kept).build_guarantees()["lost_writes"] == "causal"
+    assert (
+        not {"lost_writes", "resurrection", "set_full", "cart"}
+        & dynamo.Dynamo(lifted).build_guarantees().keys()
+    )
 
 
 def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> None:
@@ -71,7 +74,7 @@ def test_lost_writes_of_an_unrestricted_run_are_counted_but_not_invalid() -> Non
         outcome = runner.run(
             resolve(
                 {
-                    "combination": "disk-lost",
+                    "preset": "disk-lost",
                     "nemesis": "wipe",
                     "options": {"n": 1, "w": 1, "r": 1, "read_repair": "off", "anti_entropy": False},
                     "unrestricted": True,

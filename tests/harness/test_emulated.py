@@ -142,7 +142,7 @@ def test_the_settings_of_the_run_decide_what_is_judged(tmp_path: Path) -> None:
     system = SYSTEMS[restricted.system](restricted)
     started = system, build_world(restricted, 1, None, system=system)
     recorded = record(plan(settings), runner.live, tmp_path, None, started=started)
-    assert "lost_writes" in system.guarantees()
+    assert "lost_writes" in system.build_guarantees()
     assert "lost_writes" not in journal.read_journal(recorded.journal).header.guarantees
 
 
@@ -283,7 +283,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
             name: getattr(schedule, name)
             for name in ("world", "system", "workload", "nodes", "seed", "config")
         }
-        journal = MemoryJournal(Header(**same, guarantees=SYSTEMS["etcd"](settings).guarantees()))
+        journal = MemoryJournal(Header(**same, guarantees=SYSTEMS["etcd"](settings).build_guarantees()))
         recorder = Recorder(journal, count(0, 1_000_000).__next__)
         for op in schedules.load_schedule(request.schedule).ops:
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))

@@ -107,7 +107,7 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
     assert "fault: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
 
 
-def test_registers_that_promise_causality_are_judged_and_reported(tmp_path: Path) -> None:
+def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:
     """Client 1 reads 1, and then the empty register again."""
     history = parse(
         """

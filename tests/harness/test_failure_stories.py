@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.run import runner
 from sunder.harness.run.configuration import resolve
 
@@ -41,8 +41,8 @@ def test_every_story_is_valid(name: str) -> None:
     ],
 )
 def test_a_planted_bug_fails_its_story(name: str, mutant: str, checker: str) -> None:
-    cells = [Cell(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
-    with closing(run_cells(cells, 1)) as results:
+    jobs = [Job(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
+    with closing(run_jobs(jobs, 1)) as results:
         (result,) = results
     assert result.verdict is Valid.INVALID, result.answer.error
     assert any(f.startswith(f"{checker}/") for f in result.answer.fingerprints), result.answer.fingerprints

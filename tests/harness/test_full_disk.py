@@ -136,7 +136,7 @@ def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -
 
 @pytest.mark.usefixtures("fake_workers")
 @pytest.mark.parametrize(("seed", "code"), [(7, 1), (8, 255), (1, 255)])
-def test_a_campaign_on_a_full_disk_still_reports_the_last_cell(
+def test_a_campaign_on_a_full_disk_still_reports_the_last_job(
     seed: int, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: Any) -> None:

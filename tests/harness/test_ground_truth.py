@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from simulator_truth import Truth, compared
 
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run.configuration import resolve
 
@@ -26,11 +26,11 @@ DESTRUCTIVE: dict[str, Any] = {
 def test_checkers_find_exactly_the_writes_that_planted_bugs_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
     bugs = {"lww-wall-clock": 1, "repair-winner-only": 9}
-    cells = [
-        Cell(resolve({"mutant": name, "combination": MUTANTS[name].combination, "seed": seed}))
+    jobs = [
+        Job(resolve({"mutant": name, "preset": MUTANTS[name].preset, "seed": seed}))
         for name, seed in bugs.items()
     ]
-    for result in run_cells(cells, 1, execute="simulator_truth:execute"):
+    for result in run_jobs(jobs, 1, execute="simulator_truth:execute"):
         truth = msgspec.json.decode(result.answer.message, type=Truth)
         truth.check()
         assert truth.told

@@ -69,9 +69,7 @@ def test_a_night_names_the_commits_that_broke_the_store_and_no_others(
     checkout.git("revert", "--no-edit", innocent)
     guilty = {checkout.plant(one.name), checkout.plant(two.name)}
     checkout.change_timing()
-    (checkout.folder / "night.yaml").write_text(
-        f"combinations: [{one.combination}, {two.combination}]\nseeds: 3\n"
-    )
+    (checkout.folder / "night.yaml").write_text(f"presets: [{one.preset}, {two.preset}]\nseeds: 3\n")
     words = ("-P", "-m", "sunder", "campaign", "night.yaml", "--workers", "2")
     done = python(*words, at=checkout.folder, PYTHONPATH=str(checkout.folder))
     assert done.returncode == 1, done.stderr
@@ -86,7 +84,7 @@ def test_the_workers_of_a_cluster_search_for_the_guilty_commit(tmp_path: Path) -
     checkout = Checkout(tmp_path / "checkout")
     guilty = checkout.plant("lww-wall-clock")
     checkout.change_timing()
-    (checkout.folder / "night.yaml").write_text("combinations: set\nseeds: 1\ndefaults: {time: 5s}\n")
+    (checkout.folder / "night.yaml").write_text("presets: set\nseeds: 1\ndefaults: {time: 5s}\n")
     with machines(tmp_path / "dask", PYTHONPATH=str(checkout.folder)) as dask:
         dask.worker()
         # The machine that runs the campaign cannot repeat runs.

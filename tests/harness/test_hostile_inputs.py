@@ -145,8 +145,7 @@ def test_a_crafted_schedule_cannot_use_up_the_machine(
         f"seeds: '{'9' * 5_000} new'",
         f"name: {'x' * 100_000}",
         f"workloads: ['{'x' * 100_000}']",
-        "parts:\n"
-        + "- {combinations: standard, mutants: all, workloads: [cart, set, register, sessions]}\n" * 50,
+        "parts:\n" + "- {presets: standard, mutants: all, workloads: [cart, set, register, sessions]}\n" * 50,
         "until: ['\x1b[2J']",
     ],
 )

@@ -68,7 +68,7 @@ def test_options_without_effect_are_refused_with_until(calm: Path, words: list[s
 def test_all_faults_of_a_replayed_swarm_are_healed() -> None:
     """To repeat a run from containers, sunder tries several seeds in the simulator. Each of these runs must heal all
     faults."""
-    settings = resolve({"combination": "swarm", "time": "4s", "seed": 2})
+    settings = resolve({"preset": "swarm", "time": "4s", "seed": 2})
     disruptions = [t for t in faults_of(settings, 2) if isinstance(t.fault, Disruption)]
     first = runner.run(settings)
     shapes = [msgspec.structs.replace(first.schedule, seed=seed) for seed in range(2, 6)]

@@ -258,7 +258,7 @@ def test_a_node_that_joined_gets_its_data_even_if_the_first_attempt_fails() -> N
         assert await inject(SettleRing())
         assert database.copied == {"n2"}
 
-    assert play(scene).done.count("wipe") == 1, "the node may have promised something since it joined"
+    assert play(scene).done.count("wipe") == 1, "the node may have guaranteed something since it joined"
 
 
 @pytest.mark.parametrize("is_frozen", [True, False])

@@ -10,7 +10,7 @@ import pytest
 
 import sunder
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.commands import trial
+from sunder.harness.cli.commands import smoke_test
 from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.run import plugins
@@ -67,7 +67,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
             events.extend([asked, await client.invoke(asked, recorder)])
 
     asyncio.run(operate())
-    history = History(Header(workload=name, guarantees=chosen(settings).guarantees()), events)
+    history = History(Header(workload=name, guarantees=chosen(settings).build_guarantees()), events)
     assert next(v.valid for v in judge(history).checks if v.checker == "linearizability") is verdict
 
 
@@ -87,10 +87,10 @@ class Client(sunder.Client):
     def cas(self, key, old, new):
         return False
 """
-PROMISES = """
+GUARANTEES = """
 class Store(sunder.System):
     client = Client
-    promises = {"register": "linearizable"}
+    guarantees = {"register": "linearizable"}
 """
 
 
@@ -116,7 +116,7 @@ class Store(sunder.System):
             "never written failed, but should return None: KeyError",
         ),
         (REGISTERS.replace("return False", "return"), "cas-register", "did not hold `old` succeeded"),
-        (REGISTERS + PROMISES, "set", "add never succeeded: `cas` with `old` = None must store"),
+        (REGISTERS + GUARANTEES, "set", "add never succeeded: `cas` with `old` = None must store"),
     ],
 )
 def test_try_performs_some_operations_of_each_workload(
@@ -130,8 +130,8 @@ def test_try_performs_some_operations_of_each_workload(
     connection = DriverConnection(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload=workload
     )
-    with pytest.raises(trial.Wrong, match=problem) if problem else nullcontext():
-        asyncio.run(trial.perform(connection, settings, SYSTEMS[system](settings).guarantees()))
+    with pytest.raises(smoke_test.Wrong, match=problem) if problem else nullcontext():
+        asyncio.run(smoke_test.perform(connection, settings, SYSTEMS[system](settings).build_guarantees()))
 
 
 def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from commands import python
 
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import DoesNotApply, Mutant, Patch
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -29,7 +29,7 @@ def mutant(*patches: Patch) -> Mutant:
         description="says so",
         mirrors="a test",
         patches=patches,
-        combination="quiet",
+        preset="quiet",
         seen_by=("lost_writes",),
     )
 
@@ -103,7 +103,7 @@ def test_every_mutant_applies_to_the_current_store(name: str) -> None:
 
 @pytest.mark.parametrize("name", list(MUTANTS))
 def test_every_mutant_names_what_exists(name: str) -> None:
-    assert MUTANTS[name].combination in COMBINATIONS
+    assert MUTANTS[name].preset in PRESETS
     assert set(MUTANTS[name].seen_by) <= set(REGISTRIES["checker"])
 
 
@@ -133,9 +133,9 @@ def test_a_process_imports_only_one_store(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("FAKE_NOTES", str(notes))
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(Path(__file__).parent), str(apply.top())]))
     names = [None, *list(MUTANTS)[:2]]
-    cells = [Cell(resolve({"mutant": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
-    results = list(run_cells(cells, 2, execute="fake_runner:run"))
-    assert len(results) == len(cells)
+    jobs = [Job(resolve({"mutant": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
+    results = list(run_jobs(jobs, 2, execute="fake_runner:run"))
+    assert len(results) == len(jobs)
     hosted: dict[str, set[str]] = {}
     for line in notes.read_text().splitlines():
         process, _, name = line.split()
@@ -150,8 +150,8 @@ def test_a_run_with_a_mutant_says_so_in_its_folder(tmp_path: Path) -> None:
     words = ["run", "--mutant", name, "--time", "1s", "--seed", "1", "--json"]
     done = python("-m", "sunder", *words, at=tmp_path)
     outcome = json.loads(done.stdout)
-    combination = MUTANTS[name].combination
-    assert outcome["command"] == f"sunder run --combination {combination} --time 1s --seed 1 --mutant {name}"
+    preset = MUTANTS[name].preset
+    assert outcome["command"] == f"sunder run --preset {preset} --time 1s --seed 1 --mutant {name}"
     environment = json.loads((tmp_path / outcome["path"] / "environment.json").read_text())
     assert environment["mutant"] == {"name": name, "digest": MUTANTS[name].digest}
 

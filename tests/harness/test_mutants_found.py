@@ -1,4 +1,4 @@
-"""Every planted bug is found by the combination that it names, and the store without bugs is valid.
+"""Every planted bug is found by the preset that it names, and the store without bugs is valid.
 
 The simulator knows which writes were really lost. Every run that may lose writes is compared with it.
 """
@@ -14,10 +14,10 @@ import pytest
 from simulator_truth import Truth, compared
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.campaign.scheduler import EXECUTE
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.run.configuration import resolve
 from sunder.harness.systems.dynamo_options import DynamoOptions
@@ -35,11 +35,9 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytes
     mutant = MUTANTS[name]
     loses = "lost_writes" in mutant.seen_by
     seeds = [mutant.seed, *(seed for seed in SEEDS if seed != mutant.seed)]
-    cells = [
-        Cell(resolve({"mutant": name, "combination": mutant.combination, "seed": seed})) for seed in seeds
-    ]
+    jobs = [Job(resolve({"mutant": name, "preset": mutant.preset, "seed": seed})) for seed in seeds]
     found = False
-    with closing(run_cells(cells, 1, execute="simulator_truth:execute" if loses else EXECUTE)) as results:
+    with closing(run_jobs(jobs, 1, execute="simulator_truth:execute" if loses else EXECUTE)) as results:
         for runs, result in enumerate(results, 1):
             assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
             if loses:
@@ -52,22 +50,22 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytes
 
 
 CLEAN = range(1, 10)
-"""Seeds for the unchanged store. The nightly campaign also runs each combination with 500 new seeds."""
+"""Seeds for the unchanged store. The nightly campaign also runs each preset with 500 new seeds."""
 
 INERT_MAX = 2
 """The maximum number of runs whose verdict may be `unknown`. This happens if no fault of a family had an effect."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", list(COMBINATIONS))
-def test_the_clean_store_passes_every_standard_combination_and_loses_nothing(name: str) -> None:
+@pytest.mark.parametrize("name", list(PRESETS))
+def test_the_clean_store_passes_every_standard_preset_and_loses_nothing(name: str) -> None:
     inert = 0
     for seed in CLEAN:
-        outcome, truth = compared(resolve({"combination": name, "seed": seed}))
+        outcome, truth = compared(resolve({"preset": name, "seed": seed}))
         if outcome.verdict is Valid.UNKNOWN and "faults: not tested" in outcome.message:
             inert += 1
         else:
             assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.message}"
-        if own_options(resolve({"combination": name}), DynamoOptions).mode != "lww":
+        if own_options(resolve({"preset": name}), DynamoOptions).mode != "lww":
             assert truth.lost == truth.told == [], f"seed {seed}"
     assert inert <= INERT_MAX

@@ -67,20 +67,20 @@ def test_a_night_begins_with_its_bugs(index: Path, page: Page, width: int) -> No
 
 
 @pytest.mark.browser
-def test_a_small_night_shows_its_cells_and_links_each_planted_bug(tmp_path: Path, page: Page) -> None:
+def test_a_small_night_shows_its_jobs_and_links_each_planted_bug(tmp_path: Path, page: Page) -> None:
     night(tmp_path, seeds=2)
     opened(page, draw(tmp_path))
-    assert rows(page, "cells") == 8
+    assert rows(page, "jobs") == 8
     page.get_by_role("link", name="hint-pop-first (1 of 2)").click()
     expect(page.get_by_text("2 of 8")).to_be_visible()
 
 
 @pytest.mark.browser
-def test_a_bug_leads_to_its_cells(index: Path, page: Page) -> None:
+def test_a_bug_leads_to_its_jobs(index: Path, page: Page) -> None:
     opened(page, index)
-    page.get_by_role("link", name="1 of 5 cells").click()
+    page.get_by_role("link", name="1 of 5 jobs").click()
     expect(page.get_by_text("1 of 20")).to_be_visible()
-    assert rows(page, "cells") == 1
+    assert rows(page, "jobs") == 1
 
 
 @pytest.mark.browser
@@ -99,31 +99,31 @@ def test_a_bug_leads_to_its_cells(index: Path, page: Page) -> None:
         ('"put 1` |', 1),
     ],
 )
-def test_cells_can_be_searched(index: Path, page: Page, query: str, count: int) -> None:
-    opened(page, f"{index.as_uri()}#cells=")
-    page.locator("[data-list=cells] input[type=search]").fill(query)
-    assert rows(page, "cells") == count
+def test_jobs_can_be_searched(index: Path, page: Page, query: str, count: int) -> None:
+    opened(page, f"{index.as_uri()}#jobs=")
+    page.locator("[data-list=jobs] input[type=search]").fill(query)
+    assert rows(page, "jobs") == count
 
 
 @pytest.mark.browser
 def test_an_unknown_field_is_explained(index: Path, page: Page) -> None:
-    opened(page, f"{index.as_uri()}#cells=")
-    search = page.locator("[data-list=cells] input[type=search]")
+    opened(page, f"{index.as_uri()}#jobs=")
+    search = page.locator("[data-list=jobs] input[type=search]")
     search.fill("sed:3")
     assert "There is no field sed. Choose one of " in search.evaluate("field => field.validationMessage")
 
 
 @pytest.mark.browser
 def test_the_address_contains_the_search_and_the_comparison(index: Path, page: Page) -> None:
-    opened(page, f"{index.as_uri()}#cells=")
-    page.locator("[data-list=cells] input[type=search]").fill("verdict:invalid")
+    opened(page, f"{index.as_uri()}#jobs=")
+    page.locator("[data-list=jobs] input[type=search]").fill("verdict:invalid")
     page.get_by_text("All nights").click()
     for box in page.locator("[data-list=nights] input[type=checkbox]").all():
         page.get_by_label(box.get_attribute("aria-label") or "", exact=True).check()
     shared = page.url
     page.goto("about:blank")
     opened(page, shared)
-    assert rows(page, "cells") == 1
+    assert rows(page, "jobs") == 1
     compared = page.locator("[data-list=nights] tr", has_text="only in bugs")
     assert LOST in compared.inner_text()
 
@@ -133,13 +133,13 @@ def test_a_large_night_shows_its_first_rows(tmp_path: Path, page: Page) -> None:
     night(tmp_path / "nightly", seeds=2_500)
     index = draw(tmp_path / "nightly")
     assert index.stat().st_size < 1_000_000
-    opened(page, f"{index.as_uri()}#cells=")
+    opened(page, f"{index.as_uri()}#jobs=")
     expect(page.get_by_text("10,000 of 10,000")).to_be_visible()
-    assert rows(page, "cells") == 50
+    assert rows(page, "jobs") == 50
 
 
 def test_a_running_night_reloads_its_page(tmp_path: Path) -> None:
     night(tmp_path / "nightly", finished=False)
-    text = draw(tmp_path / "nightly", "10 of 20 cells").read_text()
-    assert "Running. 10 of 20 cells" in text
+    text = draw(tmp_path / "nightly", "10 of 20 jobs").read_text()
+    assert "Running. 10 of 20 jobs" in text
     assert text != draw(tmp_path / "nightly").read_text()

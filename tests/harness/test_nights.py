@@ -29,20 +29,20 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, pool, versions
 from sunder.harness.campaign.campaign import Campaign
-from sunder.harness.campaign.cells import Cell, CellResult
 from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import UsageError
 from sunder.harness.run import plugins
 from sunder.harness.run.configuration import variables
 from sunder.harness.systems.registry import SYSTEMS, MissingDriver, Systems
 from sunder.harness.systems.system import System
 
-REALLY = pool.run_cells
+REALLY = pool.run_jobs
 FAKED = (
     "from sunder.harness.campaign import scheduler; scheduler.EXECUTE = 'fake_runner:run';"
     "from sunder.harness.cli.main import main; main()"
@@ -56,11 +56,11 @@ MIDNIGHT = 1_800_000_000 - 1_800_000_000 % DAY
 @pytest.fixture(autouse=True)
 def no_workers(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Replaces worker processes with `at_once`."""
-    monkeypatch.setattr(pool, "run_cells", at_once)
+    monkeypatch.setattr(pool, "run_jobs", at_once)
 
 
-def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[CellResult]:
-    """Replaces the workers. Returns an invented result for each cell: one seed in a hundred is invalid."""
+def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[JobResult]:
+    """Replaces the workers. Returns an invented result for each job: one seed in a hundred is invalid."""
     while (taken := waiting.take(())) is not None:
         bad = (taken[0].settings.seed or 0) % 100 == 7
         answer = Answer(
@@ -68,7 +68,7 @@ def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[CellResul
             message="",
             fingerprints=("lost_writes/lost/kill",) if bad else (),
         )
-        yield CellResult(taken[0], answer)
+        yield JobResult(taken[0], answer)
 
 
 def plan_with(containers: str, **content: Any) -> Plan:
@@ -142,23 +142,23 @@ def test_the_metrics_say_when_the_night_ended() -> None:
     assert 'sunder_night_finished_seconds{campaign="night"} ' in Path("runs/night/metrics.prom").read_text()
 
 
-def test_a_cell_that_is_in_two_parts_runs_once() -> None:
-    cells = plan(parts=[{"seeds": "2 new"}, {"seeds": ["3 new", 1]}]).cells(100)
-    assert sorted(cell.settings.seed or 0 for cell in cells.values()) == [1, 100, 101, 102]
+def test_a_job_that_is_in_two_parts_runs_once() -> None:
+    jobs = plan(parts=[{"seeds": "2 new"}, {"seeds": ["3 new", 1]}]).jobs(100)
+    assert sorted(job.settings.seed or 0 for job in jobs.values()) == [1, 100, 101, 102]
 
 
 # Worlds that are not available
 
 
-@pytest.mark.parametrize(("variable", "cells"), [("SUNDER_NO_DOCKER", 3), ("SUNDER_REQUIRE_DOCKER", 4)])
-def test_optional_cells_run_only_if_their_world_is_available(
-    monkeypatch: pytest.MonkeyPatch, variable: str, cells: int
+@pytest.mark.parametrize(("variable", "jobs"), [("SUNDER_NO_DOCKER", 3), ("SUNDER_REQUIRE_DOCKER", 4)])
+def test_optional_jobs_run_only_if_their_world_is_available(
+    monkeypatch: pytest.MonkeyPatch, variable: str, jobs: int
 ) -> None:
     monkeypatch.setenv(variable, "1")
     parts = "[{seeds: 2}, {worlds: [docker, sim], workloads: set, optional: true, seeds: 1}]"
     out, err = campaign(f"parts: {parts}")
-    assert out.splitlines()[0] == f"VALID  night found no bug. {cells} of {cells} cells passed."
-    assert ("skipping containers: SUNDER_NO_DOCKER=1" in err) == (cells == 3)
+    assert out.splitlines()[0] == f"VALID  night found no bug. {jobs} of {jobs} jobs passed."
+    assert ("skipping containers: SUNDER_NO_DOCKER=1" in err) == (jobs == 3)
 
 
 # Several systems
@@ -173,7 +173,7 @@ parts:
 
 
 def test_each_system_has_its_own_result() -> None:
-    assert "13 of 15 cells passed" in campaign(MIXED.replace("seeds: 2", "seeds: 6..7"), code=1).out
+    assert "13 of 15 jobs passed" in campaign(MIXED.replace("seeds: 2", "seeds: 6..7"), code=1).out
     page = Path("runs/night/index.html").read_text()
     assert "<td>txdb</td><td>2 invalid, 2 valid</td>" in page
     assert "<td>etcd</td><td>4 valid</td>" in page
@@ -181,34 +181,34 @@ def test_each_system_has_its_own_result() -> None:
 
 def without_etcd(
     ran: Counter[str], problem: str, waiting: Queue, workers: int | None, **_: Any
-) -> Iterator[CellResult]:
-    """Replaces the workers: all cells of etcd fail, and all others are valid. Counts the cells of each system in
+) -> Iterator[JobResult]:
+    """Replaces the workers: all jobs of etcd fail, and all others are valid. Counts the jobs of each system in
     `ran`."""
     broken = Answer(verdict=Valid.HARNESS_ERROR, message=f"The harness failed: {problem}")
     while (taken := waiting.take(())) is not None:
         system = taken[0].settings.system
         ran[system] += 1
-        yield CellResult(taken[0], broken if system == "etcd" else Answer(verdict=Valid.VALID, message=""))
+        yield JobResult(taken[0], broken if system == "etcd" else Answer(verdict=Valid.VALID, message=""))
 
 
 def test_a_missed_planted_bug_counts_even_if_a_system_could_not_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "run_cells", partial(without_etcd, Counter(), "NoEngine: No engine."))
+    monkeypatch.setattr(pool, "run_jobs", partial(without_etcd, Counter(), "NoEngine: No engine."))
     assert "Planted bug missed" in campaign(f"{MIXED}  - {{mutants: no-dots, seeds: 2}}", code=1).out
 
 
 @pytest.mark.parametrize("problem", ["NoEngine: No Docker engine answers.", "NoImage: It cannot be built."])
-def test_a_system_without_an_engine_or_image_costs_one_cell(
+def test_a_system_without_an_engine_or_image_costs_one_job(
     monkeypatch: pytest.MonkeyPatch, problem: str
 ) -> None:
     ran: Counter[str] = Counter()
-    monkeypatch.setattr(pool, "run_cells", partial(without_etcd, ran, problem))
+    monkeypatch.setattr(pool, "run_jobs", partial(without_etcd, ran, problem))
     out = campaign(MIXED, code=255).out
     assert ran == {"dynamo": 3, "txdb": 4, "redis": 4, "etcd": 1}
     reason = problem.partition(": ")[2].rstrip(".")
-    assert f"night found no bug. 11 of 12 cells passed; not tested: etcd ({reason})." in out
+    assert f"night found no bug. 11 of 12 jobs passed; not tested: etcd ({reason})." in out
     assert 'name="etcd is tested"' in Path("runs/night/junit.xml").read_text()
-    monkeypatch.setattr(pool, "run_cells", at_once)
-    assert "15 of 15 cells passed." in campaign(MIXED, "--resume").out
+    monkeypatch.setattr(pool, "run_jobs", at_once)
+    assert "15 of 15 jobs passed." in campaign(MIXED, "--resume").out
 
 
 def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -253,7 +253,7 @@ def test_running_containers_are_only_for_the_system_that_needs_them(monkeypatch:
     assert [c.containers for c in mixed.configurations] == [("a", "b", "c"), (), ()]
 
 
-# Very many cells
+# Very many jobs
 
 
 def resident_mb() -> float:
@@ -261,7 +261,7 @@ def resident_mb() -> float:
 
 
 @pytest.mark.slow
-def test_the_memory_of_a_campaign_does_not_grow_with_its_cells() -> None:
+def test_the_memory_of_a_campaign_does_not_grow_with_its_jobs() -> None:
     with closing(Campaign(plan(seeds="100000 new"), resume=False)) as night:
         for number, result in enumerate(night.results(), 1):
             assert result.attempts == 1
@@ -293,7 +293,7 @@ def stored() -> set[int]:
 
 
 @pytest.mark.slow
-def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_cell(
+def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_job(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
@@ -320,7 +320,7 @@ def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_cell(
         kills += 1
     assert kills  # the number of kills depends on the speed of the machine
     assert done == set(seeds)
-    # After each kill, at most four cells run again. For each of the two workers, these are the running cell and one
+    # After each kill, at most four jobs run again. For each of the two workers, these are the running job and one
     # whose answer was not read yet.
     assert executions().total() <= len(seeds) + 4 * kills
 
@@ -408,7 +408,7 @@ def test_a_campaign_killed_before_or_after_any_write_stays_red(monkeypatch: pyte
     assert last == (1, 1)
     for number in range(1, len(killed) + 2):
         found = json.loads(Path(f"runs-{number}/night/night.json").read_text())["bugs"]
-        assert [bug["cells"] for bug in found] == [1], number
+        assert [bug["jobs"] for bug in found] == [1], number
 
 
 def test_the_next_night_reports_the_failures_of_a_killed_one() -> None:
@@ -474,10 +474,8 @@ def nightly(seeds: int) -> Plan:
 def test_the_nightly_file_has_every_part_of_a_night(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     p = config.read(NIGHTLY)
-    clean = {
-        cell.settings.combination for cell in nightly(1).cells().values() if cell.settings.mutant is None
-    }
-    assert clean >= set(COMBINATIONS)
+    clean = {job.settings.preset for job in nightly(1).jobs().values() if job.settings.mutant is None}
+    assert clean >= set(PRESETS)
     assert all(min(part.seeds) < 0 for part in p.parts)
     assert any(one.mutant for one in p.configurations)
     assert [part.optional for part in p.parts if any(one.world != "sim" for one in part.configurations)] == [
@@ -486,7 +484,7 @@ def test_the_nightly_file_has_every_part_of_a_night(monkeypatch: pytest.MonkeyPa
     assert p.budget_seconds is not None
 
 
-def test_every_cell_of_the_nightly_file_gets_an_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_job_of_the_nightly_file_gets_an_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     tiny = nightly(1)
     with closing(Campaign(tiny, resume=False)) as night:
@@ -496,15 +494,15 @@ def test_every_cell_of_the_nightly_file_gets_an_outcome(monkeypatch: pytest.Monk
 
 @pytest.mark.slow
 def test_a_short_night_with_the_nightly_file_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "run_cells", REALLY)
+    monkeypatch.setattr(pool, "run_jobs", REALLY)
     monkeypatch.setenv("SUNDER_NO_DOCKER", "1")
     tiny = nightly(1)
     with closing(Campaign(tiny, resume=False)) as night:
         found = list(night.results())
-    wrong: list[Cell] = [
-        r.cell
+    wrong: list[Job] = [
+        r.job
         for r in found
-        if r.verdict is Valid.HARNESS_ERROR or (r.verdict is Valid.INVALID and r.cell.settings.mutant is None)
+        if r.verdict is Valid.HARNESS_ERROR or (r.verdict is Valid.INVALID and r.job.settings.mutant is None)
     ]
     assert wrong == []
     assert len(found) == len(tiny.configurations)
@@ -514,11 +512,11 @@ def test_a_short_night_with_the_nightly_file_is_valid(monkeypatch: pytest.Monkey
 def test_a_red_night_ends_with_a_small_run_and_a_test_that_fails(
     alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "run_cells", REALLY)
+    monkeypatch.setattr(pool, "run_jobs", REALLY)
     # This folder is not a git repository, so the campaign skips the long search for the commit that
     # introduced the bug.
     monkeypatch.setattr(versions, "top", lambda: alone)
-    options = "{isolation: snapshot, promised_isolation: serializable}"
+    options = "{isolation: snapshot, guaranteed_isolation: serializable}"
     campaign(
         f"{{systems: txdb, workloads: append, seeds: [2], settings: {{time: 10s, options: {options}}}}}",
         code=1,

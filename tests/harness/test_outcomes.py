@@ -6,15 +6,15 @@ from contextlib import closing
 from pathlib import Path
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes.database import Count, Outcomes
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.run.configuration import resolve
 
 
-def cell(seed: int, **flags: object) -> Cell:
-    return Cell(resolve({**flags, "seed": seed}))
+def job(seed: int, **flags: object) -> Job:
+    return Job(resolve({**flags, "seed": seed}))
 
 
 def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path: Path) -> None:
@@ -22,7 +22,7 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
         night = outcomes.begin("2024-01-01", None, 1_000)
         for seed in range(1_000):
             answer = Answer(verdict=Valid.VALID, message="valid: everything is there", trace="0" * 16)
-            outcomes.record(night, CellResult(cell(seed), answer))
+            outcomes.record(night, JobResult(job(seed), answer))
         assert outcomes.connection.execute("SELECT count(*) FROM configuration").fetchone() == (1,)
         outcomes.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     assert (tmp_path / "c.sqlite").stat().st_size < 1_000 * 150
@@ -32,37 +32,37 @@ def test_the_result_of_a_second_run_is_stored(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1)
         answer = Answer(verdict=Valid.VALID, message="valid", again="event 3 differs")
-        outcomes.record(night, CellResult(cell(1), answer))
+        outcomes.record(night, JobResult(job(1), answer))
         assert [row.again for row in outcomes.rows(night)] == ["event 3 differs"]
 
 
-def test_new_settings_with_default_values_do_not_rename_cells() -> None:
-    # A cell's key identifies it in the database. It must not change if a setting is given with its default value.
-    assert cell(1, options={"w": 2}).key == cell(1).key != cell(1, options={"w": 3}).key
+def test_new_settings_with_default_values_do_not_rename_jobs() -> None:
+    # A job's key identifies it in the database. It must not change if a setting is given with its default value.
+    assert job(1, options={"w": 2}).key == job(1).key != job(1, options={"w": 3}).key
 
 
 # Progress
 
 
-def stored(cells: int) -> Count:
-    """Returns the stored count of valid cells from an earlier part of the night."""
-    return Count(system="dynamo", label="", mutant=None, verdict=Valid.VALID, cells=cells, seconds=1.0)
+def stored(jobs: int) -> Count:
+    """Returns the stored count of valid jobs from an earlier part of the night."""
+    return Count(system="dynamo", label="", mutant=None, verdict=Valid.VALID, jobs=jobs, seconds=1.0)
 
 
-def test_the_progress_line_has_the_count_the_rate_and_running_cells() -> None:
+def test_the_progress_line_has_the_count_the_rate_and_running_jobs() -> None:
     tally = Tally(total=1_200, counts=[stored(900)], now=0.0)
-    running = cell(3, world="docker"), cell(9, combination="strict")
+    running = job(3, world="docker"), job(9, preset="strict")
     assert tally.describe(running[:1], 0.0) == (
-        "900 of 1,200 cells; 900 valid; running workload=cart world=docker seed 3"
+        "900 of 1,200 jobs; 900 valid; running workload=cart world=docker seed 3"
     )
     tally.add(Valid.VALID, None, 199)
     tally.add(Valid.INVALID, "no-dots")
     assert tally.describe(running, 100.0) == (
-        "1,100 of 1,200 cells; 1,099 valid, 1 with a planted bug; 2.0 a second; 50s left;"
+        "1,100 of 1,200 jobs; 1,099 valid, 1 with a planted bug; 2.0 a second; 50s left;"
         " running workload=cart world=docker seed 3 and 1 more"
     )
     tally.add(Valid.VALID, None, 100)
     assert tally.describe([], 100.0, shrinking=running[:1]) == (
-        "1,200 of 1,200 cells; 1,199 valid, 1 with a planted bug; 3.0 a second;"
+        "1,200 of 1,200 jobs; 1,199 valid, 1 with a planted bug; 3.0 a second;"
         " shrinking workload=cart world=docker seed 3"
     )

@@ -150,7 +150,7 @@ def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
     )
     done = sunder("campaign", "--plugin", "own_workload.py", "--workers", "1", "night.yaml", into=tmp_path)
     assert done.returncode == 0, done.stderr
-    assert "2 of 2 cells passed" in done.stdout
+    assert "2 of 2 jobs passed" in done.stdout
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> N
 
 @pytest.mark.slow
 @pytest.mark.docker
-def test_a_trial_names_the_workloads_and_the_next_command(at_home: Path) -> None:
+def test_a_smoke_test_names_the_workloads_and_the_next_command(at_home: Path) -> None:
     node_image()
     written("system", at_home)
     said = printed(["try", "own_system.py", "--nodes", "1"]).out

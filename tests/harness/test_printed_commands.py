@@ -13,7 +13,7 @@ from commands import python
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes.database import Bug, Outcomes
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.report import results
@@ -67,7 +67,7 @@ def shown(at: Path, words: list[str], **variables: str) -> dict[str, str]:
     "words",
     [
         "--workload set --option w=3 --nemesis kill",
-        "--combination strict",
+        "--preset strict",
         "--system txdb --workload append",
         "--client client.py --containers db1,db2",
         "--client client.py --compose compose.yaml",
@@ -109,7 +109,7 @@ def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path
     with closing(Outcomes(tmp_path / "runs/night" / DATABASE)) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
         answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), folder=str(run))
-        outcomes.record(night, CellResult(Cell(results.read_run(run).settings), answer))
+        outcomes.record(night, JobResult(Job(results.read_run(run).settings), answer))
         bug = Bug(id="a/lost", message="lost", run=f"{run.parent.name}/{run.name}")
         outcomes.assign(night, bug, outcomes.findings(night))
     for said in (sunder("capsule", str(run)), sunder("bugs", "night.yaml")):

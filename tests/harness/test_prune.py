@@ -12,7 +12,7 @@ from commands import printed, refused
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
@@ -74,10 +74,10 @@ def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_gone(runs
     with closing(Outcomes(folder / DATABASE)) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 2)
         alone = (None, ("diverged",))
-        cells = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
-        for seed, (run, fingerprints) in enumerate(cells):
+        jobs = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
+        for seed, (run, fingerprints) in enumerate(jobs):
             answer = Answer(verdict=Valid.INVALID, message="", fingerprints=fingerprints, folder=run)
-            outcomes.record(night, CellResult(Cell(resolve({"seed": seed})), answer))
+            outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
         grouping.group_alike(outcomes, night)
         assert call(["prune", "--keep", "0", "--yes"]) == 0
         assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]

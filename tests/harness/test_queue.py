@@ -1,4 +1,4 @@
-"""Tests the order in which the cells of a campaign run, and how errors of the machine are recognised."""
+"""Tests the order in which the jobs of a campaign run, and how errors of the machine are recognised."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, scheduler
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot
-from sunder.harness.campaign.worker import Answer, Job
+from sunder.harness.campaign.worker import Answer, Request
 
 
-def planned(**content: Any) -> list[Cell]:
-    return list(config.plan(content, name="night", source="night.yaml").cells().values())
+def planned(**content: Any) -> list[Job]:
+    return list(config.plan(content, name="night", source="night.yaml").jobs().values())
 
 
 def order(queue: Queue) -> list[tuple[str, int]]:
-    """Returns the cells in the order in which a single worker gets them, each as (name, seed).
+    """Returns the jobs in the order in which a single worker gets them, each as (name, seed).
 
     The name is the planted bug. If there is none, it consists of the workload and the world.
     """
@@ -40,7 +40,7 @@ def order(queue: Queue) -> list[tuple[str, int]]:
     return found
 
 
-def test_a_cell_takes_less_than_a_kilobyte() -> None:
+def test_a_job_takes_less_than_a_kilobyte() -> None:
     tracemalloc.start()
     try:
         queue = Queue(planned(workloads=["cart", "set"], seeds=5_000))
@@ -52,8 +52,8 @@ def test_a_cell_takes_less_than_a_kilobyte() -> None:
 
 
 def test_all_parts_progress_at_the_same_pace() -> None:
-    cells = planned(parts=[{"seeds": 4}, {"workloads": "set", "seeds": 2}])
-    assert order(Queue(cells)) == [
+    jobs = planned(parts=[{"seeds": 4}, {"workloads": "set", "seeds": 2}])
+    assert order(Queue(jobs)) == [
         ("cart sim", 1),
         ("set sim", 1),
         ("cart sim", 2),
@@ -64,8 +64,8 @@ def test_all_parts_progress_at_the_same_pace() -> None:
 
 
 def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
-    cells = planned(mutants=["none", "no-dots"], combinations="quiet", seeds=32)
-    variants = [name for name, _ in order(Queue(cells))]
+    jobs = planned(mutants=["none", "no-dots"], presets="quiet", seeds=32)
+    variants = [name for name, _ in order(Queue(jobs))]
     first_half = variants[:32]
     assert [first_half.count(name) for name in dict.fromkeys(first_half)] == [16, 16]
     assert [name for name, _ in itertools.groupby(variants)] == [*dict.fromkeys(first_half)] * 2
@@ -74,21 +74,21 @@ def test_planted_bugs_take_turns_in_rounds_of_seeds() -> None:
 @pytest.mark.parametrize(
     ("parts", "ran"),
     [
-        ([{"combinations": "standard", "seeds": 2}, {"mutants": ["no-dots", "w-one-short"], "seeds": 2}], 10),
+        ([{"presets": "standard", "seeds": 2}, {"mutants": ["no-dots", "w-one-short"], "seeds": 2}], 10),
         (
-            [{"combinations": "standard", "seeds": 500}, {"mutants": ["no-dots", "w-one-short"], "seeds": 8}],
+            [{"presets": "standard", "seeds": 500}, {"mutants": ["no-dots", "w-one-short"], "seeds": 8}],
             10,
         ),
         ([{"workloads": ["cart", "set"], "seeds": 40}, {"mutants": ["no-dots"], "seeds": 1}], 5),
         ([{"mutants": "all", "seeds": 3}, {"workloads": ["cart"], "seeds": 450}], 450),
     ],
 )
-def test_a_night_that_ends_early_has_run_every_planted_bug_and_ordinary_cells(
+def test_a_night_that_ends_early_has_run_every_planted_bug_and_ordinary_jobs(
     parts: list[dict[str, Any]], ran: int
 ) -> None:
-    cells = planned(parts=parts)
-    first = [name for name, _ in order(Queue(cells))[:ran]]
-    bugs = {cell.settings.mutant for cell in cells} - {None}
+    jobs = planned(parts=parts)
+    first = [name for name, _ in order(Queue(jobs))[:ran]]
+    bugs = {job.settings.mutant for job in jobs} - {None}
     assert bugs <= set(first)
     assert sum(name not in bugs for name in first) >= ran // 2
 
@@ -97,14 +97,14 @@ def test_many_planted_bugs_do_not_delay_other_systems() -> None:
     parts = [{"mutants": "all", "seeds": 50}, {"systems": ["txdb", "etcd", "redis"], "seeds": 2}]
     queue = Queue(planned(parts=parts))
     first = [taken[0] for _ in range(10) if (taken := queue.take(()))]
-    assert Counter(cell.settings.system for cell in first if not cell.settings.mutant) == {
+    assert Counter(job.settings.system for job in first if not job.settings.mutant) == {
         "txdb": 2,
         "etcd": 2,
         "redis": 2,
     }
 
 
-def test_cells_in_other_worlds_start_before_those_in_the_simulator() -> None:
+def test_jobs_in_other_worlds_start_before_those_in_the_simulator() -> None:
     queue = Queue(planned(worlds=["sim", "docker"], seeds=2))
     taken = [
         queue.take({None}, worlds=w, eager=True) for w in ({"sim", "docker"}, {"sim"}, {"sim"}, {"docker"})
@@ -114,16 +114,16 @@ def test_cells_in_other_worlds_start_before_those_in_the_simulator() -> None:
 
 
 class Waiting(Scheduler):
-    """Starts cells that never end."""
+    """Starts jobs that never end."""
 
-    def submit(self, slot: Slot, jobs: Sequence[Job]) -> Future[Any]:
+    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
         return Future()
 
 
-def started(cells: Sequence[Cell], **options: Any) -> Counter[str]:
-    """Returns how many of the cells start at once in each world, if there are six workers."""
+def started(jobs: Sequence[Job], **options: Any) -> Counter[str]:
+    """Returns how many of the jobs start at once in each world, if there are six workers."""
     waiting = Waiting(
-        queue=Queue(cells), execute="", attempts_max=1, free=[Slot(str(n)) for n in range(6)], **options
+        queue=Queue(jobs), execute="", attempts_max=1, free=[Slot(str(n)) for n in range(6)], **options
     )
     waiting.assign()
     return Counter(slot.world for slot in waiting.busy.values())
@@ -136,10 +136,8 @@ def test_clusters_run_at_the_same_time_while_there_is_memory() -> None:
     }
 
 
-def test_only_one_cell_at_a_time_uses_containers_that_were_already_running() -> None:
-    running = [
-        Cell(replace(cell.settings, containers=("db1",))) for cell in planned(worlds="docker", seeds=9)
-    ]
+def test_only_one_job_at_a_time_uses_containers_that_were_already_running() -> None:
+    running = [Job(replace(job.settings, containers=("db1",))) for job in planned(worlds="docker", seeds=9)]
     assert started(running, clusters_max=4) == {"docker": 1}
 
 
@@ -150,25 +148,25 @@ def test_emulated_machines_run_at_the_same_time_while_there_is_memory(
     assert started(planned(systems="etcd", worlds=["vm"], seeds=9)) == {"vm": 2}
 
 
-def test_a_retried_cell_runs_next() -> None:
-    cells = planned(seeds=3)
-    queue = Queue(cells)
+def test_a_retried_job_runs_next() -> None:
+    jobs = planned(seeds=3)
+    queue = Queue(jobs)
     taken = queue.take({None})
     assert taken is not None
     queue.retry(taken[0], 2)
-    assert queue.take({None}) == (cells[0], 2)
-    assert queue.take({None}) == (cells[1], 1)
+    assert queue.take({None}) == (jobs[0], 2)
+    assert queue.take({None}) == (jobs[1], 1)
 
 
 def test_dropping_a_system_keeps_the_others() -> None:
-    cells = planned(systems=["etcd", "dynamo"], worlds="docker", seeds=2)
-    queue = Queue(cells)
+    jobs = planned(systems=["etcd", "dynamo"], worlds="docker", seeds=2)
+    queue = Queue(jobs)
     assert queue.drop("etcd", "docker") == 2
     assert [seed for _, seed in order(queue)] == [1, 2]
 
 
-def test_cells_run_in_the_order_of_the_list() -> None:
-    listed = [Cell(cell.settings) for cell in planned(workloads=["cart", "set"], seeds=2)]
+def test_jobs_run_in_the_order_of_the_list() -> None:
+    listed = [Job(job.settings) for job in planned(workloads=["cart", "set"], seeds=2)]
     queue = Queue(listed[::-1])
     taken = [queue.take({None}) for _ in listed]
     assert [t[0] for t in taken if t is not None] == listed[::-1]

@@ -16,7 +16,7 @@ from sunder.harness.systems import rare_branches
 from sunder.store import exchange
 from sunder.store.config import Config
 
-SHORT = {"combination": "register", "time": "2s", "seed": 5}
+SHORT = {"preset": "register", "time": "2s", "seed": 5}
 
 
 def test_each_seed_changes_some_constants_within_their_ranges() -> None:
@@ -78,22 +78,20 @@ def test_constants_can_stay_at_their_defaults() -> None:
 )
 def test_a_wrong_constant_is_refused(more: dict[str, str], message: str) -> None:
     with pytest.raises(UsageError, match=message):
-        resolve({"combination": "strict", **more})
+        resolve({"preset": "strict", **more})
 
 
 def test_real_nodes_get_the_constants_of_their_configuration() -> None:
     from sunder.harness.systems.dynamo import Dynamo
 
-    settings = resolve({"combination": "actors", "world": "docker", "seed": 1})
+    settings = resolve({"preset": "actors", "world": "docker", "seed": 1})
     assert Dynamo(settings).config("n1", {"n1": ""}) == msgspec.structs.replace(
-        Dynamo(resolve({"combination": "actors", "options": {"draw_constants": False}})).config(
-            "n1", {"n1": ""}
-        )
+        Dynamo(resolve({"preset": "actors", "options": {"draw_constants": False}})).config("n1", {"n1": ""})
     )
     assert Dynamo(settings).config("n1", {"n1": ""}).clock_entries_max == 6
     assert Config(node="", peers={}).clock_entries_max == 10
 
 
 def test_settings_with_constants_can_be_sent_to_a_worker() -> None:
-    settings = resolve({"combination": "actors", "seed": 1})
+    settings = resolve({"preset": "actors", "seed": 1})
     assert msgspec.json.decode(msgspec.json.encode(settings), type=Settings) == settings

@@ -106,7 +106,7 @@ def test_the_verdict_comes_first_with_the_command_that_repeats_it(red: str) -> N
     assert (
         text.index("invalid")
         < text.index("was acknowledged and is gone")
-        < text.index("Broken promise: every acknowledged write is still there")
+        < text.index("Broken guarantee: every acknowledged write is still there")
         < text.index("When: ")
         < command
         < text.index("Witness", command)
@@ -322,7 +322,7 @@ def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
     run = sample_runs.history(seconds=5)
     lost = sample_runs.lost_write(run)
     measured = Verdict(
-        checker="lost_writes", valid=Valid.INVALID, judged=False, reason="not promised", anomalies=(lost,)
+        checker="lost_writes", valid=Valid.INVALID, judged=False, reason="not guaranteed", anomalies=(lost,)
     )
     page = rendered(run, sample_runs.results(measured, Verdict(checker="siblings", valid=Valid.VALID)))
     assert "witness" not in page.ids()

@@ -11,7 +11,7 @@ import pytest
 from commands import printed
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.worker import Job, work
+from sunder.harness.campaign.worker import Request, work
 from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.report import results
 from sunder.harness.run import runner
@@ -56,7 +56,7 @@ def test_a_run_cannot_continue_from_an_impossible_moment(wrong: str) -> None:
         resolve({"time": "3s", "reseed": wrong})
 
 
-def test_the_branch_that_fails_is_the_result_of_the_cell(tmp_path: Path) -> None:
+def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     ran: list[int | None] = []
 
     def execute(settings: Settings, folder: Path | None = None) -> Outcome:
@@ -66,15 +66,15 @@ def test_the_branch_that_fails_is_the_result_of_the_cell(tmp_path: Path) -> None
         return msgspec.structs.replace(outcome, verdict=Valid.INVALID if fails else Valid.VALID)
 
     rare = RareMoments()
-    job = Job(settings=msgspec.structs.replace(SETTINGS, seed=1), runs=str(tmp_path), branches=3)
-    answer = work(job, execute, rare=rare)
+    request = Request(settings=msgspec.structs.replace(SETTINGS, seed=1), runs=str(tmp_path), branches=3)
+    answer = work(request, execute, rare=rare)
     assert answer.verdict is Valid.INVALID
     assert ran == [None, 1, 2]
     assert answer.folder is not None
     begun = results.read_run(Path(answer.folder)).settings.reseed
     assert begun is not None and answer.message.endswith(f"(with --reseed {begun[0][0]}s:2)")
     # The same errors are not rare any more.
-    assert work(job, execute, rare=rare).verdict is Valid.VALID
+    assert work(request, execute, rare=rare).verdict is Valid.VALID
     assert len(ran) == 4
 
 

@@ -35,7 +35,7 @@ def must_hold(value: Any, name: str = "Results") -> None:
 def ran(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a short run that finds a planted bug, so that its results contain anomalies."""
     runs = tmp_path_factory.mktemp("schema") / "runs"
-    words = ["run", "--mutant", "no-dots", "--combination", "quiet", "--seed", "1", "--time", "4s", "--json"]
+    words = ["run", "--mutant", "no-dots", "--preset", "quiet", "--seed", "1", "--time", "4s", "--json"]
     assert call([*words, "--runs", str(runs)]) == 1
     return runs / "latest"
 

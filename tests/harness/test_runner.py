@@ -45,8 +45,8 @@ def run(**more: object) -> Result:
     return sunder.run(**{**SHORT, **more})
 
 
-def promises(**more: object) -> dict[str, Any]:
-    return Dynamo(settings(**more)).guarantees()
+def guarantees(**more: object) -> dict[str, Any]:
+    return Dynamo(settings(**more)).build_guarantees()
 
 
 @pytest.fixture(scope="module")
@@ -176,7 +176,7 @@ def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_pa
 
 
 def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:
-    result = sunder.run(combination="lww", seed=1)
+    result = sunder.run(preset="lww", seed=1)
     measured = next(v for v in result.checks if v.checker == "set_full")
     assert not measured.judged
     assert measured.valid is Valid.INVALID
@@ -235,20 +235,20 @@ def test_an_incomplete_history_is_never_valid(result: Result) -> None:
         ),
     ],
 )
-def test_convergence_is_promised_after_the_available_repair_mechanism(
+def test_convergence_is_guaranteed_after_the_available_repair_mechanism(
     more: dict[str, object], after: str
 ) -> None:
-    assert promises(**more)["convergence"]["after"] == after
+    assert guarantees(**more)["convergence"]["after"] == after
 
 
-def test_lww_mode_promises_less_with_different_clocks() -> None:
-    assert promises(options={"mode": "lww"}, nemesis="kill")["lost_writes"] == "lww"
-    assert promises(options={"mode": "lww"}, nemesis="clock")["lost_writes"] == "lww-skewed"
-    assert "siblings" not in promises(options={"mode": "lww"})
+def test_lww_mode_guarantees_less_with_different_clocks() -> None:
+    assert guarantees(options={"mode": "lww"}, nemesis="kill")["lost_writes"] == "lww"
+    assert guarantees(options={"mode": "lww"}, nemesis="clock")["lost_writes"] == "lww-skewed"
+    assert "siblings" not in guarantees(options={"mode": "lww"})
 
 
 @pytest.mark.parametrize(
-    ("more", "promised"),
+    ("more", "guaranteed"),
     [
         ({}, False),  # R + W > N, but a sloppy quorum may use fallback nodes
         ({"options": {"sloppy": False}}, True),
@@ -260,8 +260,8 @@ def test_lww_mode_promises_less_with_different_clocks() -> None:
         ({"options": {"sloppy": False, "mode": "lww"}}, False),
     ],
 )
-def test_sessions_are_promised_if_quorums_overlap(more: dict[str, object], promised: bool) -> None:
-    assert ("sessions" in promises(**more)) is promised
+def test_sessions_are_guaranteed_if_quorums_overlap(more: dict[str, object], guaranteed: bool) -> None:
+    assert ("sessions" in guarantees(**more)) is guaranteed
 
 
 def test_a_system_without_probes_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:

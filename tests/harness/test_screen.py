@@ -17,10 +17,10 @@ LONG = json.dumps({"message": "a word and another " * 20})
 SHOWS_A_LINE = """
 from sunder.harness.machine import screen
 with screen.line() as show:
-    show(lambda: "1 of 2 cells")
+    show(lambda: "1 of 2 jobs")
     screen.note("something to know")
     screen.out({long!r})
-    show(lambda: "2 of 2 cells")
+    show(lambda: "2 of 2 jobs")
 """
 
 
@@ -54,7 +54,7 @@ def on_a_terminal(program: str, *, results_too: bool) -> tuple[str, str]:
 def test_results_in_a_pipe_do_not_appear_next_to_the_progress_line() -> None:
     shown, piped = on_a_terminal(SHOWS_A_LINE.format(long=LONG), results_too=False)
     assert piped == LONG + "\n"
-    assert "1 of 2 cells" in shown
+    assert "1 of 2 jobs" in shown
     assert "something to know" in shown
     assert "a word and another" not in shown
 

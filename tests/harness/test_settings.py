@@ -1,4 +1,4 @@
-"""Settings: how flags, environment, file and combination are merged, and which values are refused."""
+"""Settings: how flags, environment, file and preset are merged, and which values are refused."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from sunder.harness.cli.commands.run import run
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings, UsageError
 from sunder.harness.config.yaml_text import read_yaml
 from sunder.harness.run import configuration
@@ -32,25 +32,25 @@ def test_every_field_is_an_option_and_every_option_is_a_field() -> None:
     assert {o.field for o in OPTIONS} == fields - {"withheld"}
 
 
-def test_flags_have_priority_over_the_environment_files_and_combinations() -> None:
-    name, combination = next((n, c) for n, c in COMBINATIONS.items() if "time" in c.settings)
-    said = {"combination": name}
+def test_flags_have_priority_over_the_environment_files_and_presets() -> None:
+    name, preset = next((n, c) for n, c in PRESETS.items() if "time" in c.settings)
+    said = {"preset": name}
     assert resolve().time_seconds == 60
-    assert resolve(said).time_seconds == combination.settings["time"]
+    assert resolve(said).time_seconds == preset.settings["time"]
     assert resolve(said, file={"time": "3s"}).time_seconds == 3
     assert resolve(said, {"SUNDER_TIME": "4s"}, {"time": "3s"}).time_seconds == 4
     assert resolve({**said, "time": "5s"}, {"SUNDER_TIME": "4s"}, {"time": "3s"}).time_seconds == 5
 
 
-def test_a_combination_may_be_named_by_the_environment() -> None:
-    name = next(iter(COMBINATIONS))
-    assert resolve({}, {"SUNDER_COMBINATION": name}).combination == name
+def test_a_preset_may_be_named_by_the_environment() -> None:
+    name = next(iter(PRESETS))
+    assert resolve({}, {"SUNDER_PRESET": name}).preset == name
 
 
-@pytest.mark.parametrize("name", list(COMBINATIONS))
-def test_every_standard_combination_resolves(name: str) -> None:
-    settings = resolve({"combination": name})
-    chosen = configuration.read(COMBINATIONS[name].settings)
+@pytest.mark.parametrize("name", list(PRESETS))
+def test_every_standard_preset_resolves(name: str) -> None:
+    settings = resolve({"preset": name})
+    chosen = configuration.read(PRESETS[name].settings)
     assert dict(chosen.pop("options", ())) == dict(settings.options)
     assert chosen.items() <= configuration.values(settings).items()
     assert settings.title == name
@@ -79,7 +79,7 @@ def test_an_invalid_duration_is_refused_with_an_example(text: Any) -> None:
         ({"workload": "kart"}, "did you mean 'cart'"),
         ({"nemesis": "partition,kil"}, "did you mean 'kill'"),
         ({"world": "simm"}, "choose one of sim, docker"),
-        ({"combination": "strictt"}, "did you mean 'strict'"),
+        ({"preset": "strictt"}, "did you mean 'strict'"),
         ({"options": {"mode": "sibling"}}, "choose one of siblings"),
         ({"options": {"read_repair": "blockin"}}, "choose one of "),
         ({"checkers": "lost_write"}, "did you mean 'lost_writes'"),
@@ -148,10 +148,10 @@ def test_impossible_settings_are_refused_in_one_sentence(flags: dict[str, Any], 
     assert told in complaint(**flags)
 
 
-def test_a_mutant_alone_selects_the_combination_that_exposes_it() -> None:
-    assert resolve({"mutant": "no-dots"}).combination == "quiet"
-    assert resolve({"mutant": "no-dots", "workload": "cart"}).combination is None
-    assert resolve({"mutant": "no-dots", "combination": "set"}).combination == "set"
+def test_a_mutant_alone_selects_the_preset_that_exposes_it() -> None:
+    assert resolve({"mutant": "no-dots"}).preset == "quiet"
+    assert resolve({"mutant": "no-dots", "workload": "cart"}).preset is None
+    assert resolve({"mutant": "no-dots", "preset": "set"}).preset == "set"
 
 
 def test_nemesis_none_is_no_fault_at_all() -> None:
@@ -168,7 +168,7 @@ def test_the_default_faults_fit_the_world() -> None:
         {},
         {"seed": 5, "nemesis": "none", "time": "1.25s", "rate": 0.5},
         {
-            "combination": "strict",
+            "preset": "strict",
             "seed": 1,
             "options": {"sloppy": True, "n": 5},
             "checkers": "lost_writes,siblings",
@@ -180,7 +180,7 @@ def test_the_default_faults_fit_the_world() -> None:
         {"world": "docker", "leave_running": True, "nemesis_interval": 1e-05},
         {"mutant": "no-dots"},
         {"mutant": "no-dots", "workload": "cart"},
-        {"mutant": "no-dots", "combination": "set", "world": "docker"},
+        {"mutant": "no-dots", "preset": "set", "world": "docker"},
     ],
 )
 def test_settings_can_be_read_back_from_files_and_flags(flags: dict[str, Any]) -> None:
@@ -198,9 +198,9 @@ def _by_flags(words: list[str]) -> Settings:
     return resolve(said)
 
 
-def test_flags_leave_out_the_settings_of_the_combination() -> None:
-    words = configuration.flags(resolve({"combination": "strict", "seed": 9}))
-    assert words == ["--combination", "strict", "--seed", "9"]
+def test_flags_leave_out_the_settings_of_the_preset() -> None:
+    words = configuration.flags(resolve({"preset": "strict", "seed": 9}))
+    assert words == ["--preset", "strict", "--seed", "9"]
 
 
 def test_flags_can_override_the_environment() -> None:

@@ -185,7 +185,7 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
 ) -> None:
     """If everything was synced, a power loss has no effect that can be measured. But it still restarts a node."""
     monkeypatch.chdir(tmp_path)
-    content = given(["run", "--combination", "quiet", "--time", "1s", "--seed", "1"])
+    content = given(["run", "--preset", "quiet", "--time", "1s", "--seed", "1"])
     lost = {"fault": "power-loss", "nodes": ["n1"]}
     content["faults"] = [{"time": 10**9, "fault": lost, "order": 9_000}]
     content["ops"] = []
@@ -263,7 +263,7 @@ CHECKERS = (Read,)
 
 def test_options_of_the_command_line_count_in_the_simulator(at_home: Path) -> None:
     Path("own_read.py").write_text(CONDEMNS)
-    asked = "--combination register --nemesis none --time 1s --seed 1 --checkers read"
+    asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
     assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
     told = refused(["shrink", "runs/latest", "--option", "w=9"])
     assert "w=9 answers cannot come from n=3 replicas" in told
@@ -280,7 +280,7 @@ def test_an_interrupt_before_the_first_confirmed_step_is_reported(
         raise KeyboardInterrupt
 
     Path("own_read.py").write_text(CONDEMNS)
-    asked = "--combination register --nemesis none --time 1s --seed 1 --checkers read"
+    asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
     assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
     monkeypatch.setattr(Minimiser, "judged", interrupted)
     assert "before a smaller schedule was confirmed" in printed(["shrink", "runs/latest"], 130).err

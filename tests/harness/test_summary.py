@@ -17,7 +17,7 @@ from small_nights import campaign
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, notes
-from sunder.harness.campaign.cells import Cell, CellResult
+from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
 from sunder.harness.campaign.outcomes.database import Night, Outcomes
 from sunder.harness.campaign.outcomes.summary import Summary
@@ -32,29 +32,29 @@ def outcomes(tmp_path: Path) -> Iterator[Outcomes]:
         yield opened
 
 
-def cell(seed: int, **flags: Any) -> Cell:
-    return Cell(resolve({**flags, "seed": seed}))
+def job(seed: int, **flags: Any) -> Job:
+    return Job(resolve({**flags, "seed": seed}))
 
 
-def night(outcomes: Outcomes, revision: str | None, *results: CellResult) -> Night:
+def night(outcomes: Outcomes, revision: str | None, *results: JobResult) -> Night:
     begun = outcomes.begin("2024-01-01T00:00:00Z", revision, len(results))
     for result in results:
         outcomes.record(begun, result)
     return begun
 
 
-def bad(seed: int, *fingerprints: str, **flags: Any) -> CellResult:
+def bad(seed: int, *fingerprints: str, **flags: Any) -> JobResult:
     answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=f"runs/x/{seed}")
-    return CellResult(cell(seed, **flags), answer)
+    return JobResult(job(seed, **flags), answer)
 
 
-def good(seed: int, **flags: Any) -> CellResult:
-    return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, message="valid"))
+def good(seed: int, **flags: Any) -> JobResult:
+    return JobResult(job(seed, **flags), Answer(verdict=Valid.VALID, message="valid"))
 
 
-def broken(seed: int, message: str, error: str = "", **flags: Any) -> CellResult:
+def broken(seed: int, message: str, error: str = "", **flags: Any) -> JobResult:
     answer = Answer(verdict=Valid.HARNESS_ERROR, message=message, error=error)
-    return CellResult(cell(seed, **flags), answer, attempts=2)
+    return JobResult(job(seed, **flags), answer, attempts=2)
 
 
 def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
@@ -62,17 +62,17 @@ def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
     return summary.summarise(Path("runs/nightly"), outcomes, of, left=left)
 
 
-def down(seed: int, seconds: float, **flags: Any) -> CellResult:
+def down(seed: int, seconds: float, **flags: Any) -> JobResult:
     answer = Answer(verdict=Valid.VALID, message="valid", outages={"kill": seconds, "pause": 0.0})
-    return CellResult(cell(seed, **flags), answer)
+    return JobResult(job(seed, **flags), answer)
 
 
 def bugs(of: Summary) -> dict[str, int]:
-    """For each open bug, the number of cells that show it."""
-    return {entry.bug.id: entry.cells for entry in of.entries}
+    """For each open bug, the number of jobs that show it."""
+    return {entry.bug.id: entry.jobs for entry in of.entries}
 
 
-def test_an_invalid_cell_without_a_fingerprint_is_not_forgotten(outcomes: Outcomes) -> None:
+def test_an_invalid_job_without_a_fingerprint_is_not_forgotten(outcomes: Outcomes) -> None:
     assert bugs(told(outcomes, night(outcomes, "aaa", bad(1)))) == {"invalid": 1}
 
 
@@ -85,7 +85,7 @@ def test_failures_in_several_configurations_may_be_several_bugs(outcomes: Outcom
 
 
 def test_a_muted_bug_fails_the_night_if_it_appears_with_other_options(outcomes: Outcomes) -> None:
-    def verdict(*seen: CellResult) -> int:
+    def verdict(*seen: JobResult) -> int:
         of = night(outcomes, "aaa", *seen)
         grouping.group_alike(outcomes, of)
         muted = {"invalid": notes.Note(muted=True, options=("w=1",))}
@@ -111,35 +111,35 @@ def test_equal_problems_of_the_machine_or_the_harness_are_one_entry(outcomes: Ou
 
 def test_a_night_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(outcomes: Outcomes) -> None:
     of = night(outcomes, "aaa", good(1))
-    tested = cell(1)
-    for planned, code in (([tested], 0), ([tested, cell(1, nemesis="none")], 2)):
+    tested = job(1)
+    for planned, code in (([tested], 0), ([tested, job(1, nemesis="none")], 2)):
         s = summary.summarise(Path("runs/nightly"), outcomes, of, left=9, planned=planned)
         assert s.exit_code == code
 
 
-def test_a_night_with_a_few_unknown_cells_is_valid_if_the_others_prove_enough(outcomes: Outcomes) -> None:
-    def unsure(seed: int, **flags: Any) -> CellResult:
-        return CellResult(cell(seed, **flags), Answer(verdict=Valid.UNKNOWN, message="unknown"))
+def test_a_night_with_a_few_unknown_jobs_is_valid_if_the_others_prove_enough(outcomes: Outcomes) -> None:
+    def unsure(seed: int, **flags: Any) -> JobResult:
+        return JobResult(job(seed, **flags), Answer(verdict=Valid.UNKNOWN, message="unknown"))
 
     assert told(outcomes, night(outcomes, "aaa", unsure(1), good(2), good(3))).exit_code == 0
     assert told(outcomes, night(outcomes, "aaa", unsure(1), unsure(2), good(3))).exit_code == 2
-    quiet = unsure(4, nemesis="none")  # the only cell with this configuration
+    quiet = unsure(4, nemesis="none")  # the only job with this configuration
     assert told(outcomes, night(outcomes, "aaa", quiet, good(2), good(3))).exit_code == 2
 
 
-def test_only_cells_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
+def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
     mended = broken(1, "The harness failed: OSError: [Errno 28] No space left on device")
     of = night(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))
-    assert list(outcomes.done(of)) == [cell(2).key]
+    assert list(outcomes.done(of)) == [job(2).key]
     outcomes.record(of, good(1))
     assert told(outcomes, of).clean == {Valid.HARNESS_ERROR: 1, Valid.VALID: 1}
 
 
 @pytest.mark.slow
-def test_the_time_for_a_summary_is_linear_in_the_number_of_cells(outcomes: Outcomes) -> None:
-    def steps(cells: int) -> int:
+def test_the_time_for_a_summary_is_linear_in_the_number_of_jobs(outcomes: Outcomes) -> None:
+    def steps(jobs: int) -> int:
         """The work that SQLite does for a summary, in hundreds of instructions."""
-        of = night(outcomes, f"with {cells}", *(good(seed) for seed in range(cells)))
+        of = night(outcomes, f"with {jobs}", *(good(seed) for seed in range(jobs)))
         done = 0
 
         def step() -> int:
@@ -157,8 +157,8 @@ def test_the_time_for_a_summary_is_linear_in_the_number_of_cells(outcomes: Outco
 
 
 def test_the_names_in_junit_are_the_same_every_night(outcomes: Outcomes) -> None:
-    def names(*cells: Any) -> list[str]:
-        text = junit.xml(told(outcomes, night(outcomes, "aaa", *cells)))
+    def names(*jobs: Any) -> list[str]:
+        text = junit.xml(told(outcomes, night(outcomes, "aaa", *jobs)))
         return re.findall(r'<testcase classname="([^"]*)" name="([^"]*)"', text)
 
     names_of_failures = names(*(bad(n, "a/b/c") for n in range(50)))
@@ -167,8 +167,8 @@ def test_the_names_in_junit_are_the_same_every_night(outcomes: Outcomes) -> None
 
 
 def test_one_bug_is_one_failure_in_junit(outcomes: Outcomes) -> None:
-    cells = [bad(n, "lost_writes/lost", nemesis=name) for n, name in enumerate(("kill", "pause", "none"))]
-    text = junit.xml(told(outcomes, night(outcomes, "aaa", *cells)))
+    jobs = [bad(n, "lost_writes/lost", nemesis=name) for n, name in enumerate(("kill", "pause", "none"))]
+    text = junit.xml(told(outcomes, night(outcomes, "aaa", *jobs)))
     assert 'failures="1" errors="0" skipped="3"' in text
 
 
@@ -176,7 +176,7 @@ def test_junit_of_a_mass_failure_stays_readable_and_fails(outcomes: Outcomes) ->
     s = told(outcomes, night(outcomes, "aaa", *(bad(n, "a/b/c") for n in range(50)), good(50)))
     text = junit.xml(s)
     assert (text.count("<testcase"), text.count("<failure")) == (2, 1)
-    assert 'message="50 invalid, of 51 cells"' in text
+    assert 'message="50 invalid, of 51 jobs"' in text
     assert text.count("sunder run") == 1
 
 
@@ -271,7 +271,7 @@ def test_the_body_has_a_text_for_people_and_values_for_scripts(outcomes: Outcome
     body = exports.body(s, page)
     assert body["text"] == body["content"]
     assert body["text"] == (
-        "nightly shows 1 bug, which is new. To fix: Lost (since 2024-01-01). 1 of 2 cells passed."
+        "nightly shows 1 bug, which is new. To fix: Lost (since 2024-01-01). 1 of 2 jobs passed."
         " https://ci.example.org/nightly/night-2.html"
     )
     assert (body["verdict"], body["exit_code"], body["page"]) == ("invalid", 1, page)
@@ -281,7 +281,7 @@ def test_the_body_has_a_text_for_people_and_values_for_scripts(outcomes: Outcome
 def test_the_body_describes_each_bug_for_an_issue_tracker(outcomes: Outcomes) -> None:
     s = told(outcomes, night(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
     [bug] = exports.body(s, "")["bugs"]
-    assert (bug["title"], bug["new"], bug["accepted"], bug["cells"], bug["ran"]) == (
+    assert (bug["title"], bug["new"], bug["accepted"], bug["jobs"], bug["ran"]) == (
         "Lost",
         True,
         False,
@@ -295,7 +295,7 @@ def test_the_metrics_of_a_night_are_in_the_format_of_prometheus(outcomes: Outcom
     s = told(outcomes, night(outcomes, "aaa", bad(1, "lost_writes/lost"), good(2)))
     lines = exports.metrics(s).splitlines()
     assert 'sunder_night_exit_code{campaign="nightly"} 1' in lines
-    assert 'sunder_night_cells{campaign="nightly",verdict="invalid"} 1' in lines
+    assert 'sunder_night_jobs{campaign="nightly",verdict="invalid"} 1' in lines
     assert 'sunder_night_bugs{campaign="nightly",accepted="false"} 1' in lines
     started = datetime.fromisoformat(s.night.started).timestamp()
     assert f'sunder_night_started_seconds{{campaign="nightly"}} {started}' in lines
@@ -340,9 +340,9 @@ def test_a_night_shows_the_longest_outage_after_each_type_of_fault(
 
 
 def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
-    def seeing(seed: int, first: bool, second: bool, **flags: Any) -> CellResult:
+    def seeing(seed: int, first: bool, second: bool, **flags: Any) -> JobResult:
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
-        return CellResult(cell(seed, **flags), Answer(verdict=Valid.VALID, message="", situations=happened))
+        return JobResult(job(seed, **flags), Answer(verdict=Valid.VALID, message="", situations=happened))
 
     assert told(outcomes, night(outcomes, "aaa", good(1))).never == ()
     planted = seeing(3, True, True, mutant="no-dots")
@@ -374,9 +374,9 @@ def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outc
 
 
 def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
-    def took(seed: int, seconds: float, *, agreed: bool = True) -> CellResult:
-        return CellResult(
-            cell(seed), Answer(verdict=Valid.VALID, message="valid", convergence=(agreed, seconds))
+    def took(seed: int, seconds: float, *, agreed: bool = True) -> JobResult:
+        return JobResult(
+            job(seed), Answer(verdict=Valid.VALID, message="valid", convergence=(agreed, seconds))
         )
 
     night(outcomes, "aaa", took(1, 1.0))

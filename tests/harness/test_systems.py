@@ -1,4 +1,4 @@
-"""Tests databases that users describe: their clients, their promises, and how sunder tests them."""
+"""Tests databases that users describe: their clients, their guarantees, and how sunder tests them."""
 
 from __future__ import annotations
 
@@ -275,17 +275,17 @@ class Shop(sunder.System):
 
     client = Dictionary
     image = "shop:1"
-    promises: ClassVar = {"register": {"consistency": "regular"}, "set": "linearisable"}
+    guarantees: ClassVar = {"register": {"consistency": "regular"}, "set": "linearisable"}
 
 
 def test_a_class_describes_a_system_completely() -> None:
     shop = Shop(Settings(workload="register"))
-    assert (Shop.name, Shop.message, Shop.workloads) == (
+    assert (Shop.name, Shop.description, Shop.workloads) == (
         "shop",
         "A shop's database.",
         ("register", "set", "cas-register"),
     )
-    assert shop.guarantees()["linearizability"]["consistency"] == "regular"
+    assert shop.build_guarantees()["linearizability"]["consistency"] == "regular"
     assert list(shop.problems()) == []
     assert shop.program("n1", {"n1": "10.0.0.1"}).image == "shop:1"
 
@@ -359,10 +359,10 @@ def test_a_cluster_needs_enough_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(Shop(Settings(nodes=2)).problems()) == ["shop needs at least 3 nodes: add --nodes 3"]
 
 
-def test_a_promise_without_a_checker_is_refused() -> None:
+def test_a_guarantee_without_a_checker_is_refused() -> None:
     [problem] = Shop(Settings(workload="set")).problems()
     assert problem.startswith(
-        "what shop promises for set is not clear: 'linearisable' is unknown; use linearizable"
+        "what shop guarantees for set is not clear: 'linearisable' is unknown; use linearizable"
     )
 
 
@@ -374,7 +374,7 @@ class Ledger(sunder.System):
     client = Transactions
     image = "ledger:1"
     port = 1
-    promises: ClassVar = {"wr": "serializable"}
+    guarantees: ClassVar = {"wr": "serializable"}
 
 
 def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> None:
@@ -386,16 +386,16 @@ def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> 
     assert system_of(Keys).workloads == ("register", "counter")
 
 
-def test_workloads_with_a_promise_come_first() -> None:
+def test_workloads_with_a_guarantee_come_first() -> None:
     assert Ledger.workloads == ("wr", "append", "long-fork")
-    assert [name for name in Ledger.workloads if Ledger.lacks_promise(name)] == ["append", "long-fork"]
+    assert [name for name in Ledger.workloads if Ledger.lacks_guarantee(name)] == ["append", "long-fork"]
 
 
 @pytest.mark.parametrize(
     ("name", "value", "problem"),
     [
-        ("promises", {"apend": "serializable"}, "unknown workload 'apend': did you mean 'append'?"),
-        ("promises", {"wr": {"isolation": "serializable"}}, "{'isolation': 'serializable'} is unknown"),
+        ("guarantees", {"apend": "serializable"}, "unknown workload 'apend': did you mean 'append'?"),
+        ("guarantees", {"wr": {"isolation": "serializable"}}, "{'isolation': 'serializable'} is unknown"),
         ("excluded_faults", {"kil": "slow"}, "unknown fault 'kil': did you mean 'kill'?"),
         ("survives", ("wiped",), "unknown fault 'wiped': did you mean 'wipe'?"),
     ],
@@ -415,7 +415,7 @@ def test_an_attribute_may_be_a_property() -> None:
     [
         (sunder.System, "port", "5432", "a whole number"),
         (sunder.System, "packages", "tarantool", "a tuple"),
-        (sunder.System, "promises", "serializable", "a dict"),
+        (sunder.System, "guarantees", "serializable", "a dict"),
         (sunder.System, "start_seconds", "5", "a number"),
         (sunder.Client, "definite", ("ValueError",), "list exception classes"),
         (sunder.Client, "definite", [ValueError], "a tuple"),

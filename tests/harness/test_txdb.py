@@ -48,9 +48,12 @@ def test_reads_of_single_keys_cannot_distinguish_repeatable_read_from_serializab
     assert forbidden("repeatable-read") == forbidden("serializable")
 
 
-def test_a_promise_that_the_isolation_level_does_not_keep_is_invalid() -> None:
+def test_a_guarantee_that_the_isolation_level_does_not_keep_is_invalid() -> None:
     verdict = run(
-        3, "transactions", options={"isolation": "snapshot", "promised_isolation": "serializable"}, time="8s"
+        3,
+        "transactions",
+        options={"isolation": "snapshot", "guaranteed_isolation": "serializable"},
+        time="8s",
     )
     assert (verdict.valid, verdict.anomalies[0].kind) == (Valid.INVALID, "G2-item")
 
@@ -93,6 +96,6 @@ def test_every_workload_is_valid_under_faults_and_finds_anomalies_of_weak_isolat
     assert [run(seed, checker, **settings).valid for seed in range(2)] == [Valid.VALID] * 2
     weak = {
         **settings,
-        "options": {"isolation": "read-committed", "promised_isolation": "strict-serializable"},
+        "options": {"isolation": "read-committed", "guaranteed_isolation": "strict-serializable"},
     }
     assert Valid.INVALID in {run(seed, checker, **weak).valid for seed in range(4)}

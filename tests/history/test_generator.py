@@ -134,7 +134,7 @@ def trees() -> st.SearchStrategy[Generator]:
 
 @law
 @given(trees(), st.integers(2, 4))
-def test_every_combination_ends_and_gives_each_process_one_operation_at_a_time(
+def test_every_preset_ends_and_gives_each_process_one_operation_at_a_time(
     gen: Generator, concurrency: int
 ) -> None:
     h = simulate(gen, concurrency=concurrency, answer=imperfect)

@@ -1,7 +1,7 @@
 """A restarted node confused two requests: an answer to a request from before the restart was used for a new request.
 
 The request ids began at 1 after every start. So an old answer could have the id of a new request, and values appeared
-under other keys. This happened in three of 10,000 runs of the standard combinations. Now the ids begin at a random
+under other keys. This happened in three of 10,000 runs of the standard presets. Now the ids begin at a random
 number after every start (store/quorum.py).
 """
 

@@ -63,7 +63,7 @@ class Life:
     def log(self, text: str) -> None:
         pass
 
-    def promised(self, promise: Any) -> None:
+    def check_invariant(self, invariant: Any) -> None:
         pass
 
     def halt(self, reason: str) -> None:

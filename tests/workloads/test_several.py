@@ -21,7 +21,7 @@ def test_each_workload_is_judged_by_its_own_checkers() -> None:
 
 
 def test_a_bug_in_one_of_them_is_found() -> None:
-    options = {"isolation": "read-uncommitted", "promised_isolation": "strict-serializable"}
+    options = {"isolation": "read-uncommitted", "guaranteed_isolation": "strict-serializable"}
     result = sunder.run(workload="unique-ids,queue", time="20s", seed=1, options=options)
     assert result.verdict == "invalid"
 

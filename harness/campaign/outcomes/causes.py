@@ -30,11 +30,11 @@ INFRASTRUCTURE = {
 """Problems with the machine, each with a pattern that matches its error messages."""
 
 STREAK = 5
-"""If the machine causes this many failures of a system's cells in a row, the remaining cells of this system do not
+"""If the machine causes this many failures of a system's jobs in a row, the remaining jobs of this system do not
 run."""
 
 _PERMANENT = re.compile(r"^The harness failed: (?:NoEngine|NoImage|NoBase): ")
-"""Matches harness errors that occur in every cell until the user solves the problem."""
+"""Matches harness errors that occur in every job until the user solves the problem."""
 
 _PATTERNS = {cause: re.compile(pattern) for cause, pattern in INFRASTRUCTURE.items()}
 _FRAME = re.compile(r'^\s+File "(?P<file>[^"]*)", line (?P<line>\d+), in (?P<function>\S+)', re.MULTILINE)
@@ -53,7 +53,7 @@ def cause(answer: Answer) -> str | None:
 
 
 def fingerprints(answer: Answer) -> tuple[str, ...]:
-    """Returns the fingerprint of each failure of a cell. The same harness error always has the same fingerprint."""
+    """Returns the fingerprint of each failure of a job. The same harness error always has the same fingerprint."""
     if answer.verdict is not Valid.HARNESS_ERROR:
         return answer.fingerprints or (("invalid",) if answer.verdict is Valid.INVALID else ())
     if found := cause(answer):
@@ -80,7 +80,7 @@ def signature(message: str, error: str) -> str:
 
 
 def _general(message: str) -> str:
-    """Returns the part of a sentence that is the same for all cells with this problem.
+    """Returns the part of a sentence that is the same for all jobs with this problem.
 
     Leaves out numbers, and details such as the answer of a database.
 
@@ -96,12 +96,12 @@ def _last(error: str) -> str:
 
 
 def is_permanent(answer: Answer) -> bool:
-    """Returns whether all further cells of the same system will fail too, because Docker or an image is missing."""
+    """Returns whether all further jobs of the same system will fail too, because Docker or an image is missing."""
     return answer.verdict is Valid.HARNESS_ERROR and _PERMANENT.search(answer.message) is not None
 
 
 def reason(message: str) -> str:
-    """Returns the sentence about a failed cell, without the verdict and the name of the checker or exception.
+    """Returns the sentence about a failed job, without the verdict and the name of the checker or exception.
 
     >>> reason("invalid: durability: Lost copy: `put 7`"), reason("The harness failed: NoImage: There is no image.")
     ('Lost copy: `put 7`', 'There is no image.')
@@ -110,17 +110,17 @@ def reason(message: str) -> str:
 
 
 class Streaks:
-    """Counts consecutive infrastructure errors in each group of cells, such as all cells of one system."""
+    """Counts consecutive infrastructure errors in each group of jobs, such as all jobs of one system."""
 
     def __init__(self) -> None:
         self._counts: Counter[Hashable] = Counter()
 
     def stops(self, group: Hashable, found: str | None) -> bool:
-        """Counts the outcome of a cell in this group. `found` is the problem that caused it, if any.
+        """Counts the outcome of a job in this group. `found` is the problem that caused it, if any.
 
-        Returns whether the group has had so many infrastructure errors in a row that its other cells should not run.
+        Returns whether the group has had so many infrastructure errors in a row that its other jobs should not run.
         """
-        if found == BUG:  # a planted bug that cannot be applied affects only its own cells
+        if found == BUG:  # a planted bug that cannot be applied affects only its own jobs
             return False
         if found is None:
             self._counts[group] = 0

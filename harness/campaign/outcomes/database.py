@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
-from sunder.harness.campaign.cells import NOT_IDENTITY, Cell, CellResult, anonymous
+from sunder.harness.campaign.jobs import NOT_IDENTITY, Job, JobResult, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.config.settings import MachineProblem, Settings, UsageError
 from sunder.harness.run import configuration
@@ -33,46 +33,46 @@ def not_written(path: Path, problem: sqlite3.DatabaseError) -> NotWritten:
 
 
 class Night(msgspec.Struct, frozen=True):
-    """One pass over the cells of a campaign."""
+    """One pass over the jobs of a campaign."""
 
     id: int
     started: str
     finished: str | None
     revision: str | None
-    cells: int
+    jobs: int
 
 
 class Count(NamedTuple):
-    """How many cells of a configuration had the same verdict, and how long they took together."""
+    """How many jobs of a configuration had the same verdict, and how long they took together."""
 
     system: str
     label: str
     mutant: str | None
     verdict: Valid
-    cells: int
+    jobs: int
     seconds: float
     repeated: int = 0
-    """The number of cells that ran twice and gave the same history."""
+    """The number of jobs that ran twice and gave the same history."""
 
 
 class LongestOutage(NamedTuple):
-    """The longest time without service after one type of fault, and the cell in which it was measured."""
+    """The longest time without service after one type of fault, and the job in which it was measured."""
 
     system: str
     fault: str
     seconds: float
-    cell: str
+    job: str
     seed: int
 
 
 class LongestConvergence(NamedTuple):
-    """The longest time until the replicas of a system agreed after the last heal, and the cell in which it was measured."""
+    """The longest time until the replicas of a system agreed after the last heal, and the job in which it was measured."""
 
     system: str
     agreed: bool
     """If this is False, the replicas never agreed, and `seconds` is the time for which they were watched."""
     seconds: float
-    cell: str
+    job: str
     seed: int
 
 
@@ -129,7 +129,7 @@ def _bug(about: str) -> Bug:
 
 
 class Finding(NamedTuple):
-    """A failure of a cell. `run` is the cell's run folder, and `bug` the id of the bug that caused it, if it is known."""
+    """A failure of a job. `run` is the job's run folder, and `bug` the id of the bug that caused it, if it is known."""
 
     fingerprint: str
     configuration: int
@@ -139,7 +139,7 @@ class Finding(NamedTuple):
     bug: str | None
 
     @property
-    def cell(self) -> tuple[int, int]:
+    def job(self) -> tuple[int, int]:
         return self.configuration, self.seed
 
 
@@ -149,9 +149,9 @@ def run_name(folder: str) -> str:
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """The stored outcome of a cell. The fields are in the order of `_COLUMNS`."""
+    """The stored outcome of a job. The fields are in the order of `_COLUMNS`."""
 
-    cell: str
+    job: str
     system: str
     label: str
     world: str
@@ -168,14 +168,14 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     cause: str | None
     settings: dict[str, Any]
     bugs: tuple[str, ...]
-    """The ids of the bugs that the cell shows. If a failure was not assigned to a bug, its fingerprint is listed instead."""
+    """The ids of the bugs that the job shows. If a failure was not assigned to a bug, its fingerprint is listed instead."""
 
 
 _COLUMNS = """digest || '-' || seed, system, label, world, mutant, seed, verdict, message, seconds, events, attempts, folder, error,
     again, cause, settings, (SELECT group_concat(coalesce(bug, fingerprint), char(10)) FROM finding f
-        WHERE verdict != 'valid' AND f.night = cell.night AND f.configuration = cell.configuration AND f.seed = cell.seed)"""
+        WHERE verdict != 'valid' AND f.night = job.night AND f.configuration = job.configuration AND f.seed = job.seed)"""
 
-_NIGHT = "SELECT id, started, finished, revision, cells FROM night"
+_NIGHT = "SELECT id, started, finished, revision, jobs FROM night"
 
 
 def _night(row: tuple[Any, ...]) -> Night:
@@ -262,7 +262,7 @@ class Outcomes:
         if self._ask(
             "SELECT 1 FROM finding LEFT JOIN result r USING (night, configuration, seed) WHERE r.night IS NULL"
         ).fetchone():
-            raise ValueError("a failure belongs to no cell")
+            raise ValueError("a failure belongs to no job")
 
     def close(self) -> None:
         self.connection.close()
@@ -275,18 +275,18 @@ class Outcomes:
     def _ask(self, query: str, *values: object) -> sqlite3.Cursor:
         return self.connection.execute(query, values)
 
-    def begin(self, started: str, revision: str | None, cells: int) -> Night:
+    def begin(self, started: str, revision: str | None, jobs: int) -> Night:
         cursor = self.connection.execute(
-            "INSERT INTO night (started, revision, cells) VALUES (?, ?, ?)", (started, revision, cells)
+            "INSERT INTO night (started, revision, jobs) VALUES (?, ?, ?)", (started, revision, jobs)
         )
         assert cursor.lastrowid is not None
-        return Night(cursor.lastrowid, started, None, revision, cells)
+        return Night(cursor.lastrowid, started, None, revision, jobs)
 
     def finish(self, night: Night, finished: str) -> None:
         self.connection.execute("UPDATE night SET finished = ? WHERE id = ?", (finished, night.id))
 
     def set_untested(self, night: Night, reasons: Mapping[str, str]) -> None:
-        """Stores the systems with cells that could not run in this night, each with the reason."""
+        """Stores the systems with jobs that could not run in this night, each with the reason."""
         with self._transaction():
             self.connection.execute("DELETE FROM untested WHERE night = ?", (night.id,))
             self.connection.executemany(
@@ -299,14 +299,14 @@ class Outcomes:
         return [_night(row) for row in rows][::-1]
 
     def untested(self, night: Night) -> dict[str, str]:
-        """Returns the systems with cells that could not run in this night, each with the reason."""
+        """Returns the systems with jobs that could not run in this night, each with the reason."""
         found = self._ask("SELECT system, reason FROM untested WHERE night = ? ORDER BY system", night.id)
         return dict(found.fetchall())
 
     def select(self, where: str, *values: object) -> list[Row]:
         """Returns the outcomes that match an SQL condition. ORDER BY and LIMIT may follow."""
         found: list[Row] = []
-        for columns in self._ask(f"SELECT {_COLUMNS} FROM cell WHERE {where}", *values):
+        for columns in self._ask(f"SELECT {_COLUMNS} FROM job WHERE {where}", *values):
             row: dict[str, Any] = dict(zip(Row.__struct_fields__, columns, strict=True))
             row["settings"] = {**msgspec.json.decode(row["settings"]), "seed": row["seed"]}
             row["bugs"] = tuple(sorted({*filter(None, (row["bugs"] or "").split("\n"))}))
@@ -318,16 +318,16 @@ class Outcomes:
         """Returns the latest night."""
         return next(iter(self.nights(1)), None)
 
-    def record(self, night: Night, result: CellResult) -> None:
-        """Stores the outcome of a cell. Replaces an earlier outcome of the same night."""
-        cell, answer = result.cell, result.answer
+    def record(self, night: Night, result: JobResult) -> None:
+        """Stores the outcome of a job. Replaces an earlier outcome of the same night."""
+        job, answer = result.job, result.answer
         with self._transaction():
-            number = self._configuration(cell)
+            number = self._configuration(job)
             for table in ("result", "finding"):
                 self.connection.execute(
                     f"DELETE FROM {table} WHERE night = ? AND seed = ? AND configuration IN"
                     " (SELECT id FROM configuration WHERE digest = ?)",
-                    (night.id, cell.settings.seed, cell.digest),
+                    (night.id, job.settings.seed, job.digest),
                 )
             self.connection.execute(
                 "INSERT OR REPLACE INTO result VALUES (:night, :configuration, :seed, :verdict, :message, :seconds, :events,"
@@ -336,7 +336,7 @@ class Outcomes:
                     **msgspec.structs.asdict(answer),
                     "night": night.id,
                     "configuration": number,
-                    "seed": cell.settings.seed,
+                    "seed": job.settings.seed,
                     "verdict": str(answer.verdict),
                     "attempts": result.attempts,
                     "cause": causes.cause(answer),
@@ -344,32 +344,32 @@ class Outcomes:
             )
             self.connection.executemany(
                 "INSERT OR REPLACE INTO finding VALUES (?, ?, ?, ?, NULL)",
-                [(f, night.id, number, cell.settings.seed) for f in causes.fingerprints(answer)],
+                [(f, night.id, number, job.settings.seed) for f in causes.fingerprints(answer)],
             )
             self.connection.executemany(
                 "INSERT INTO outage VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                 " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                [(night.id, number, *outage, cell.settings.seed) for outage in answer.outages.items()],
+                [(night.id, number, *outage, job.settings.seed) for outage in answer.outages.items()],
             )
             if answer.convergence is not None:
                 self.connection.execute(
                     "INSERT INTO convergence VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                    (night.id, number, *answer.convergence, cell.settings.seed),
+                    (night.id, number, *answer.convergence, job.settings.seed),
                 )
-            if cell.settings.mutant is None:
+            if job.settings.mutant is None:
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET reached = max(reached, excluded.reached)",
                     [(night.id, *situation) for situation in answer.situations.items()],
                 )
 
-    def _configuration(self, cell: Cell) -> int:
-        """Returns the id of the cell's configuration. Stores the configuration if it is new."""
-        s = anonymous(cell.settings)
+    def _configuration(self, job: Job) -> int:
+        """Returns the id of the job's configuration. Stores the configuration if it is new."""
+        s = anonymous(job.settings)
         if s not in self._configurations:
             kept = {k: v for k, v in configuration.written(s).items() if k not in NOT_IDENTITY}
-            row = (cell.digest, cell.label, s.system, s.world, s.mutant, msgspec.json.encode(kept).decode())
+            row = (job.digest, job.label, s.system, s.world, s.mutant, msgspec.json.encode(kept).decode())
             [self._configurations[s]] = self.connection.execute(
                 "INSERT INTO configuration (digest, label, system, world, mutant, settings) VALUES (?, ?, ?, ?, ?, ?)"
                 " ON CONFLICT DO UPDATE SET label = label RETURNING id",
@@ -378,29 +378,29 @@ class Outcomes:
         return self._configurations[s]
 
     def done(self, night: Night) -> Iterator[str]:
-        """Yields the keys of the cells that have an outcome in this night.
+        """Yields the keys of the jobs that have an outcome in this night.
 
-        Leaves out cells that failed because of the machine, so that they run again.
+        Leaves out jobs that failed because of the machine, so that they run again.
         """
         for digest, seed in self._ask(
-            "SELECT digest, seed FROM cell WHERE night = ? AND cause IS NULL", night.id
+            "SELECT digest, seed FROM job WHERE night = ? AND cause IS NULL", night.id
         ):
             yield f"{digest}-{seed}"
 
     def counts(self, night: Night, *, final: bool = False) -> list[Count]:
         """Returns the results of each configuration, sorted by system and label.
 
-        If `final`, leaves out cells that failed because of the machine, since `--resume` runs them again.
+        If `final`, leaves out jobs that failed because of the machine, since `--resume` runs them again.
         """
         rows = self._ask(
-            "SELECT system, label, mutant, verdict, count(*), sum(seconds), total(again = 'same') FROM cell"
+            "SELECT system, label, mutant, verdict, count(*), sum(seconds), total(again = 'same') FROM job"
             " WHERE night = ? AND (cause IS NULL OR NOT ?) GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4",
             *(night.id, final),
         )
         return [Count(*row)._replace(verdict=Valid(row[3])) for row in rows]
 
     def outages(self, night: Night) -> list[LongestOutage]:
-        """Returns the longest outage for each system and type of fault. Leaves out cells with a planted bug."""
+        """Returns the longest outage for each system and type of fault. Leaves out jobs with a planted bug."""
         # With max(), SQLite takes the other columns from the row with the maximum.
         rows = self._ask(
             "SELECT system, fault, max(seconds), label, seed FROM outage o JOIN configuration c ON c.id = o.configuration"
@@ -410,8 +410,8 @@ class Outcomes:
         return [LongestOutage(*row) for row in rows]
 
     def convergence(self, night: Night) -> list[LongestConvergence]:
-        """Returns the longest convergence time of each system, and a cell in which its replicas never agreed, if there is
-        one. Leaves out cells with a planted bug."""
+        """Returns the longest convergence time of each system, and a job in which its replicas never agreed, if there is
+        one. Leaves out jobs with a planted bug."""
         rows = self._ask(
             "SELECT system, agreed, max(seconds), label, seed FROM convergence t JOIN configuration c ON c.id = t.configuration"
             " WHERE night = ? AND mutant IS NULL GROUP BY 1, 2 ORDER BY 1, 2",
@@ -420,14 +420,14 @@ class Outcomes:
         return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
 
     def never(self, night: Night) -> list[str]:
-        """Returns the situations that should occur in a night, but did not occur in any cell without a planted bug."""
+        """Returns the situations that should occur in a night, but did not occur in any job without a planted bug."""
         found = self._ask(
             "SELECT name FROM situation WHERE night = ? AND NOT reached ORDER BY rowid", night.id
         )
         return [str(name) for (name,) in found]
 
     def rows(self, night: Night, most: int = -1) -> list[Row]:
-        """Returns the outcomes of a night: failures first, and cells with a planted bug last. Cells with the same
+        """Returns the outcomes of a night: failures first, and jobs with a planted bug last. Jobs with the same
         verdict are sorted by label and seed.
 
         With `most`, returns only the first ones.
@@ -439,10 +439,10 @@ class Outcomes:
     # Bugs
 
     def findings(self, night: Night) -> list[Finding]:
-        """Returns the failures of the night. Leaves out planted bugs that were found, and cells of untested systems."""
+        """Returns the failures of the night. Leaves out planted bugs that were found, and jobs of untested systems."""
         found = self._ask(
             "SELECT fingerprint, configuration, seed, message, folder, bug"
-            " FROM finding f JOIN cell USING (night, configuration, seed)"
+            " FROM finding f JOIN job USING (night, configuration, seed)"
             " WHERE f.night = ? AND (mutant IS NULL OR verdict = 'harness-error')"
             " AND NOT (cause IS NOT NULL AND system IN (SELECT u.system FROM untested u WHERE u.night = f.night))"
             " ORDER BY 1, 2, 3",
@@ -451,21 +451,21 @@ class Outcomes:
         return [Finding(*row) for row in found]
 
     def unknown(self, night: Night) -> set[tuple[int, int]]:
-        """Returns the configurations and seeds of the cells without a verdict. Leaves out planted bugs."""
+        """Returns the configurations and seeds of the jobs without a verdict. Leaves out planted bugs."""
         where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
-        return set(self._ask(f"SELECT configuration, seed FROM cell WHERE {where}", night.id))
+        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
     def simulated(self, night: Night) -> set[tuple[int, int]]:
-        """Returns the configurations and seeds of the cells that the simulator judged. Leaves out planted bugs."""
+        """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
         where = "night = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
-        return set(self._ask(f"SELECT configuration, seed FROM cell WHERE {where}", night.id))
+        return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
     def missed(self, night: Night) -> list[Finding]:
-        """Returns all cells of the planted bugs that the night did not find."""
+        """Returns all jobs of the planted bugs that the night did not find."""
         found = self._ask(
-            "WITH planted AS (SELECT * FROM cell WHERE night = ? AND mutant IS NOT NULL)"
+            "WITH planted AS (SELECT * FROM job WHERE night = ? AND mutant IS NOT NULL)"
             f" SELECT '{MISSED}' || mutant, configuration, seed,"
-            " 'Planted bug missed: no cell found ' || mutant || ', so real bugs may stay hidden too', NULL, NULL"
+            " 'Planted bug missed: no job found ' || mutant || ', so real bugs may stay hidden too', NULL, NULL"
             " FROM planted WHERE mutant NOT IN (SELECT mutant FROM planted WHERE verdict IN ('invalid', 'harness-error'))",
             night.id,
         )
@@ -518,7 +518,7 @@ class Outcomes:
         self.connection.execute("UPDATE bug SET fixed = ? WHERE id = ?", (night.id, bug.id))
 
     def frequency(self, bug: Bug, night: Night) -> tuple[dict[str, int], int]:
-        """Returns how many cells of each configuration show the bug in this night, and how many cells with the affected
+        """Returns how many jobs of each configuration show the bug in this night, and how many jobs with the affected
         configurations ran."""
         shown = self._ask(
             "SELECT label, count(DISTINCT configuration || '-' || seed) FROM finding f"
@@ -527,7 +527,7 @@ class Outcomes:
             night.id,
         )
         (ran,) = self._ask(
-            "SELECT count(*) FROM cell WHERE night = ? AND digest IN"
+            "SELECT count(*) FROM job WHERE night = ? AND digest IN"
             " (SELECT c.digest FROM finding f JOIN configuration c ON c.id = f.configuration WHERE f.bug = ?)",
             night.id,
             bug.id,
@@ -540,7 +540,7 @@ class Outcomes:
         return _night(found.fetchone())
 
     def example(self, bug: Bug) -> Row:
-        """Returns the latest cell that showed the bug."""
+        """Returns the latest job that showed the bug."""
         (row,) = self.select(
             "(night, configuration, seed) = (SELECT night, configuration, seed FROM finding"
             " WHERE bug = ? ORDER BY night DESC, configuration, seed LIMIT 1)",

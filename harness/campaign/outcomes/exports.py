@@ -72,7 +72,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         if bug.commit
         else None,
         "between": bug.between or None,
-        "cells": entry.cells,
+        "jobs": entry.jobs,
         "configurations": entry.shown,
         "ran": entry.ran,
         "events": bug.events or None,
@@ -100,15 +100,15 @@ def metrics(s: Summary) -> str:
     def split(label: str, each: Sequence[bool]) -> dict[str, float]:
         return {f',{label}="false"': each.count(False), f',{label}="true"': each.count(True)}
 
-    cells = {f',verdict="{verdict}"': s.clean.get(verdict, 0) for verdict in PRECEDENCE}
+    jobs = {f',verdict="{verdict}"': s.clean.get(verdict, 0) for verdict in PRECEDENCE}
     accepted = split("accepted", [entry.accepted for entry in s.entries])
-    bugs = {f",bug={_quoted(e.bug.id)},title={_quoted(message.title(e.bug))}": e.cells for e in s.entries}
+    bugs = {f",bug={_quoted(e.bug.id)},title={_quoted(message.title(e.bug))}": e.jobs for e in s.entries}
     planted = split("found", [Valid.INVALID in counts for counts in s.planted.values()])
     outages = {f",system={_quoted(o.system)},fault={_quoted(o.fault)}": o.seconds for o in s.outages}
     gauge("exit_code", "Exit code of the latest night; 0 is good.", {"": s.exit_code})
-    gauge("cells", "Cells of the latest night, by verdict.", cells)
+    gauge("jobs", "Jobs of the latest night, by verdict.", jobs)
     gauge("bugs", "Open bugs. Accepted ones are known or muted.", accepted)
-    gauge("bug_cells", "Cells that show each open bug. The title names the bug's worst failure.", bugs)
+    gauge("bug_jobs", "Jobs that show each open bug. The title names the bug's worst failure.", bugs)
     gauge("planted_bugs", "Planted bugs that the latest night tested.", planted)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
     times = {f",system={_quoted(t.system)}": t.seconds for t in s.convergence if t.agreed}

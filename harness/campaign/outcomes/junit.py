@@ -38,8 +38,8 @@ def xml(s: Summary) -> str:
     """Returns the XML, with a test case for each open bug, each configuration and each planted bug.
 
     Only the test cases of open bugs and of missed planted bugs fail. The test case of a configuration is marked as
-    skipped if one of its cells did not pass. The test case of a bug is marked as skipped if the bug is known or muted.
-    The test case of a planted bug passes if any cell found the bug.
+    skipped if one of its jobs did not pass. The test case of a bug is marked as skipped if the bug is known or muted.
+    The test case of a planted bug passes if any job found the bug.
     """
     counts: dict[tuple[str, str], list[Count]] = defaultdict(list)
     for counted in s.counts:
@@ -61,26 +61,26 @@ def _bug(entry: Entry) -> Case:
         filter(None, (bug.message, message.origin(entry), bug.commit and str(bug.commit), entry.command))
     )
     verdict = Valid.UNKNOWN if entry.accepted else entry.verdict
-    shown = f"{entry.cells:,} of {entry.ran:,} cells: {bug.message}"
+    shown = f"{entry.jobs:,} of {entry.ran:,} jobs: {bug.message}"
     return Case("bugs", f"{message.title(bug)} ({bug.id})", verdict, shown, text)
 
 
 def _configuration(counts: list[Count]) -> Case:
-    cells, seconds = total(counts), sum(count.seconds for count in counts)
-    others = ", ".join(f"{n:,} {verdict}" for verdict, n in cells.items() if verdict is not Valid.VALID)
+    jobs, seconds = total(counts), sum(count.seconds for count in counts)
+    others = ", ".join(f"{n:,} {verdict}" for verdict, n in jobs.items() if verdict is not Valid.VALID)
     verdict = Valid.UNKNOWN if others else Valid.VALID
-    shown = others and f"{others}, of {sum(cells.values()):,} cells"
+    shown = others and f"{others}, of {sum(jobs.values()):,} jobs"
     return Case(counts[0].system, counts[0].label, verdict, shown, seconds=seconds)
 
 
 def _planted(bug: str, tally: Counts, *, whole: bool) -> Case:
     ran, found, errors = sum(tally.values()), tally.get(Valid.INVALID, 0), tally.get(Valid.HARNESS_ERROR, 0)
     if found:
-        verdict, message = Valid.VALID, f"found in {found} of {ran} cells"
+        verdict, message = Valid.VALID, f"found in {found} of {ran} jobs"
     else:
         verdict = Valid.INVALID if whole and not errors else Valid.UNKNOWN
         rest = f", of which {errors} ended in a harness error" if errors else "" if whole else " so far"
-        message = f"not found in {ran} cells{rest}"
+        message = f"not found in {ran} jobs{rest}"
     return Case("planted bugs", f"{bug} is found", verdict, message, message)
 
 

@@ -50,8 +50,8 @@ def bugs(s: Summary) -> str:
 
 def rest(s: Summary) -> str:
     """Says what was fixed and tested."""
-    cells, passed = sum(s.clean.values()), s.clean.get(Valid.VALID, 0)
-    parts = [f"{passed:,} of {count(cells, 'cell')} passed"]
+    jobs, passed = sum(s.clean.values()), s.clean.get(Valid.VALID, 0)
+    parts = [f"{passed:,} of {count(jobs, 'job')} passed"]
     if s.planted:
         found = sum(Valid.INVALID in counts for counts in s.planted.values())
         parts.append(f"{found} of {count(len(s.planted), 'planted bug')} found")
@@ -68,7 +68,7 @@ def rest(s: Summary) -> str:
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
-        parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown cells")
+        parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown jobs")
     if s.is_masked and not s.red:
         parts.append("bugs of the main branch may hide new ones, so fix them first")
     if s.not_run:

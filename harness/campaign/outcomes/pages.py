@@ -28,11 +28,11 @@ from sunder.harness.report.wording import count, listed
 NIGHTS_MAX = 60
 RELOAD_SECONDS = 20
 CHART_WIDTH, CHART_HEIGHT = 420.0, 90.0
-CELLS_MAX = 20_000
-"""The maximum number of cells that the page lists."""
+JOBS_MAX = 20_000
+"""The maximum number of jobs that the page lists."""
 
-OPEN_CELLS_MAX = 12
-"""The maximum number of cells in a list that is expanded when the page opens. Longer lists are folded."""
+OPEN_JOBS_MAX = 12
+"""The maximum number of jobs in a list that is expanded when the page opens. Longer lists are folded."""
 OUTAGES_SHOWN = 10
 _BAD = PRECEDENCE[:3]
 
@@ -55,7 +55,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         _outages(s),
         _convergence(s),
         _trend(nights, tallies, outcomes),
-        lists={"cells": _cells(outcomes, s), "nights": _nights(nights, tallies, outcomes)},
+        lists={"jobs": _jobs(outcomes, s), "nights": _nights(nights, tallies, outcomes)},
         verdict=s.verdict,
         reload_seconds=RELOAD_SECONDS if progress else None,
     )
@@ -88,7 +88,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
                 "Introduced by": _introduced(bug),
                 "First seen": f"night {entry.since.id}, {entry.since.started[:10]}",
                 "Smallest run": bug.events,
-                "Shows in": _to_cells(f"{entry.cells:,} of {count(entry.ran, 'cell')}", f'bug:"{bug.id}"'),
+                "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
                 "Id": "" if bug.commit else bug.id,
             }
         ),
@@ -100,7 +100,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
 
 
 def _configurations(entry: Entry) -> Markup:
-    """Lists the configurations in which a bug appears, with links to their cells."""
+    """Lists the configurations in which a bug appears, with links to their jobs."""
     return el(
         "details",
         el(
@@ -112,9 +112,9 @@ def _configurations(entry: Entry) -> Markup:
             *(
                 el(
                     "li",
-                    _to_cells(f"{label} ({count(cells, 'cell')})", f'bug:"{entry.bug.id}" cell:"{label}"'),
+                    _to_jobs(f"{label} ({count(jobs, 'job')})", f'bug:"{entry.bug.id}" job:"{label}"'),
                 )
-                for label, cells in entry.shown.items()
+                for label, jobs in entry.shown.items()
             ),
         ),
     )
@@ -136,7 +136,7 @@ def _tested(s: Summary) -> Markup:
         table(
             {
                 "System": name,
-                "Cells": _words(counts),
+                "Jobs": _words(counts),
                 **({"Not tested": s.untested.get(name, "")} if s.untested else {}),
             }
             for name, counts in s.systems.items()
@@ -149,7 +149,7 @@ def _tested(s: Summary) -> Markup:
         )
         if s.not_run
         else None,
-        el("p", f"{count(s.repeated, 'cell')} ran twice and gave the same history, byte for byte.")
+        el("p", f"{count(s.repeated, 'job')} ran twice and gave the same history, byte for byte.")
         if s.repeated
         else None,
         el("p", f"Never happened in this night: {'; '.join(s.never)}.") if s.never else None,
@@ -157,35 +157,35 @@ def _tested(s: Summary) -> Markup:
 
 
 def _words(counts: Counts) -> str:
-    return ", ".join(f"{cells:,} {verdict}" for verdict, cells in counts.items()) or "none"
+    return ", ".join(f"{jobs:,} {verdict}" for verdict, jobs in counts.items()) or "none"
 
 
 def _found(s: Summary) -> list[Markup]:
-    """Says for each planted bug in how many cells it was found, and links to these cells."""
+    """Says for each planted bug in how many jobs it was found, and links to these jobs."""
     return [
-        _to_cells(f"{bug} ({counts.get(Valid.INVALID, 0)} of {sum(counts.values())})", f"mutant:{bug}")
+        _to_jobs(f"{bug} ({counts.get(Valid.INVALID, 0)} of {sum(counts.values())})", f"mutant:{bug}")
         for bug, counts in s.planted.items()
     ]
 
 
-def _to_cells(text: str, search: str) -> Markup:
-    """Returns a link to the cells that this search finds."""
-    return el("a", text, href=f"#cells={quote(search)}")
+def _to_jobs(text: str, search: str) -> Markup:
+    """Returns a link to the jobs that this search finds."""
+    return el("a", text, href=f"#jobs={quote(search)}")
 
 
 def _outages(s: Summary) -> Markup | None:
-    """Returns a table of the longest outages, with links to their cells."""
+    """Returns a table of the longest outages, with links to their jobs."""
     if not s.outages:
         return None
 
-    def cell(outage: LongestOutage) -> Markup:
-        return _to_cells(f"{outage.seconds:.3g} s", f'cell:"{outage.cell}" seed:{outage.seed}')
+    def job(outage: LongestOutage) -> Markup:
+        return _to_jobs(f"{outage.seconds:.3g} s", f'job:"{outage.job}" seed:{outage.seed}')
 
     rows = (
         {
             "System": outage.system,
             "Fault": outage.fault,
-            "No client was served for": cell(outage) if outage.seconds else "—",
+            "No client was served for": job(outage) if outage.seconds else "—",
         }
         for outage in s.outages
     )
@@ -193,15 +193,15 @@ def _outages(s: Summary) -> Markup | None:
 
 
 def _convergence(s: Summary) -> Markup | None:
-    """Returns a table of the longest convergence times, with links to their cells."""
+    """Returns a table of the longest convergence times, with links to their jobs."""
     if not s.convergence:
         return None
     rows = (
         {
             "System": time.system,
-            "Replicas agreed after the last heal": _to_cells(
+            "Replicas agreed after the last heal": _to_jobs(
                 f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s",
-                f'cell:"{time.cell}" seed:{time.seed}',
+                f'job:"{time.job}" seed:{time.seed}',
             ),
         }
         for time in s.convergence
@@ -228,13 +228,13 @@ def _trend(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Out
     if len(nights) < 2:
         return None
     bad = [[(verdict, tallies[night.id].get(verdict, 0)) for verdict in _BAD] for night in nights]
-    most = max(sum(cells for _, cells in parts) for parts in bad)
+    most = max(sum(jobs for _, jobs in parts) for parts in bad)
     down = [max((outage.seconds for outage in outcomes.outages(night)), default=0.0) for night in nights]
     return el(
         "section",
         el("h2", "Trend"),
         *_chart(
-            f"Cells that did not pass, for each night. The highest column has {most:,}.",
+            f"Jobs that did not pass, for each night. The highest column has {most:,}.",
             nights,
             bad,
             [_words(tallies[night.id]) for night in nights],
@@ -296,7 +296,7 @@ def _nights(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Ou
         "verdict": "Verdict",
         "night": "Night",
         "started": "Started (UTC)",
-        "result": "Cells",
+        "result": "Jobs",
         "revision": "Revision",
     }
     return lists.List(
@@ -304,13 +304,13 @@ def _nights(nights: Sequence[Night], tallies: Mapping[int, Counts], outcomes: Ou
     )
 
 
-def _cells(outcomes: Outcomes, s: Summary) -> lists.List:
-    rows = outcomes.rows(s.night, CELLS_MAX)
-    cells = sum(each.cells for each in s.counts)
+def _jobs(outcomes: Outcomes, s: Summary) -> lists.List:
+    rows = outcomes.rows(s.night, JOBS_MAX)
+    jobs = sum(each.jobs for each in s.counts)
 
     @cache
     def command(label: str, system: str) -> str:
-        """Returns the command that repeats a cell, without `--seed`. Cells that differ only in their seed share this
+        """Returns the command that repeats a job, without `--seed`. Jobs that differ only in their seed share this
         command.
         """
         row = next(row for row in rows if (row.label, row.system) == (label, system))
@@ -321,19 +321,19 @@ def _cells(outcomes: Outcomes, s: Summary) -> lists.List:
         except (UsageError, msgspec.MsgspecError, TypeError) as problem:
             return f"# this release cannot read the settings: {problem}"
 
-    shown = {"verdict": "Verdict", "cell": "Cell", "seed": "Seed", "result": "Result", "seconds": "Duration"}
+    shown = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result", "seconds": "Duration"}
     return lists.List(
-        title=f"The first {len(rows):,} of {cells:,} cells"
-        if cells > len(rows)
-        else f"All {count(cells, 'cell')}",
-        lead="Failures come first, and cells with a planted bug last.",
+        title=f"The first {len(rows):,} of {jobs:,} jobs"
+        if jobs > len(rows)
+        else f"All {count(jobs, 'job')}",
+        lead="Failures come first, and jobs with a planted bug last.",
         columns=shown,
-        folded=len(rows) > OPEN_CELLS_MAX,
-        rows=[_cell(row, f"{command(row.label, row.system)} --seed {row.seed}") for row in rows],
+        folded=len(rows) > OPEN_JOBS_MAX,
+        rows=[_job(row, f"{command(row.label, row.system)} --seed {row.seed}") for row in rows],
     )
 
 
-def _cell(row: Row, command: str) -> dict[str, Any]:
+def _job(row: Row, command: str) -> dict[str, Any]:
     verdict = str(row.verdict)
     if row.mutant is not None and row.verdict is not Valid.HARNESS_ERROR:
         verdict = "found" if row.verdict is Valid.INVALID else "not-found"
@@ -341,7 +341,7 @@ def _cell(row: Row, command: str) -> dict[str, Any]:
         "id": f"{row.label} seed {row.seed}",
         "href": f"{run_name(row.folder)}/{run_files.REPORT}" if row.folder else None,
         "verdict": verdict,
-        "cell": row.label,
+        "job": row.label,
         "seed": row.seed,
         "result": row.message.removeprefix(f"{row.verdict}: "),
         "seconds": round(row.seconds, 2),

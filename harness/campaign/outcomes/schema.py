@@ -11,7 +11,7 @@ import msgspec
 from sunder.harness.config.settings import UsageError
 from sunder.history.limits import describe_other_version
 
-VERSION = 6
+VERSION = 7
 
 SCHEMA = f"""
 BEGIN IMMEDIATE;
@@ -20,7 +20,7 @@ CREATE TABLE night (
     started TEXT NOT NULL,
     finished TEXT,
     revision TEXT,
-    cells INTEGER NOT NULL
+    jobs INTEGER NOT NULL
 );
 CREATE TABLE configuration (
     id INTEGER PRIMARY KEY,
@@ -49,7 +49,7 @@ CREATE TABLE result (
     PRIMARY KEY (night, configuration, seed)
 ) WITHOUT ROWID;
 
--- The failures of each cell. `bug` is empty until the night's failures have been grouped.
+-- The failures of each job. `bug` is empty until the night's failures have been grouped.
 CREATE TABLE finding (
     fingerprint TEXT NOT NULL,
     night INTEGER NOT NULL,
@@ -58,7 +58,7 @@ CREATE TABLE finding (
     bug TEXT REFERENCES bug(id),
     PRIMARY KEY (fingerprint, night, configuration, seed)
 ) WITHOUT ROWID;
-CREATE INDEX finding_of_cell ON finding (night, configuration, seed);
+CREATE INDEX finding_of_job ON finding (night, configuration, seed);
 CREATE INDEX finding_of_bug ON finding (bug, night);
 
 -- `fixed` is the night in which the bug was gone.
@@ -68,7 +68,7 @@ CREATE TABLE bug (
     fixed INTEGER REFERENCES night(id)
 ) WITHOUT ROWID;
 
--- The systems with cells that could not run, for example because a driver was missing.
+-- The systems with jobs that could not run, for example because a driver was missing.
 CREATE TABLE untested (
     night INTEGER NOT NULL REFERENCES night(id),
     system TEXT NOT NULL,
@@ -107,7 +107,7 @@ PRAGMA user_version = {VERSION};
 COMMIT;
 """
 
-CELL = "CREATE TEMP VIEW cell AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration"
+JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.id = r.configuration"
 """A view that every connection gets. Other programs cannot see it."""
 
 
@@ -126,7 +126,7 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
         raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
-    connection.execute(CELL)
+    connection.execute(JOB)
 
 
 _TYPES: dict[str, Any] = {

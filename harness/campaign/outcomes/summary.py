@@ -11,7 +11,7 @@ from types import MappingProxyType
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
     Bug,
@@ -36,8 +36,8 @@ Counts = dict[Valid, int]
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """A bug and its results in one night.
 
-    `shown` maps each affected configuration to the number of its cells that showed the bug. `ran` is the number of all
-    cells with these configurations.
+    `shown` maps each affected configuration to the number of its jobs that showed the bug. `ran` is the number of all
+    jobs with these configurations.
     """
 
     bug: Bug
@@ -56,8 +56,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     """The command that repeats the bug."""
 
     @property
-    def cells(self) -> int:
-        """The number of cells that showed the bug."""
+    def jobs(self) -> int:
+        """The number of jobs that showed the bug."""
         return sum(self.shown.values())
 
     @property
@@ -67,12 +67,12 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def unconfirmed(self) -> bool:
-        """Whether the bug may be fixed: no cell showed it, but its shrunk run was not repeated yet."""
-        return self.bug.unconfirmed and not self.cells
+        """Whether the bug may be fixed: no job showed it, but its shrunk run was not repeated yet."""
+        return self.bug.unconfirmed and not self.jobs
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """The summary of a night. `left` is the number of cells without a result."""
+    """The summary of a night. `left` is the number of jobs without a result."""
 
     name: str
     night: Night
@@ -85,7 +85,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     not_run: tuple[str, ...]
     """The configurations without any result."""
     untested: dict[str, str]
-    """The systems with cells that could not run, each with the reason."""
+    """The systems with jobs that could not run, each with the reason."""
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
@@ -111,17 +111,17 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def clean(self) -> Counts:
-        """The number of cells by verdict. Leaves out cells with a planted bug."""
+        """The number of jobs by verdict. Leaves out jobs with a planted bug."""
         return total(count for count in self.counts if count.mutant is None)
 
     @property
     def repeated(self) -> int:
-        """The number of cells that ran twice and gave the same history."""
+        """The number of jobs that ran twice and gave the same history."""
         return int(sum(count.repeated for count in self.counts))
 
     @property
     def systems(self) -> dict[str, Counts]:
-        """The number of cells by system and verdict. Leaves out cells with a planted bug."""
+        """The number of jobs by system and verdict. Leaves out jobs with a planted bug."""
         names = {*(c.system for c in self.counts if c.mutant is None), *self.untested}
         return {
             name: total(c for c in self.counts if c.mutant is None and c.system == name)
@@ -130,7 +130,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def planted(self) -> dict[str, Counts]:
-        """The number of cells by planted bug and verdict."""
+        """The number of jobs by planted bug and verdict."""
         names = sorted({c.mutant for c in self.counts if c.mutant is not None})
         return {name: total(c for c in self.counts if c.mutant == name) for name in names}
 
@@ -144,23 +144,23 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """The exit code for the night. It is 0 if there is no `red` bug and every configuration was tested."""
         codes = [exits.OF[entry.verdict] for entry in self.red]
         codes += [exits.HARNESS_ERROR for _ in self.untested]
-        # If the disk was full, failures were not grouped into bugs. In this case, use the verdicts of the cells.
+        # If the disk was full, failures were not grouped into bugs. In this case, use the verdicts of the jobs.
         if not self.entries:
             codes += [exits.OF[verdict] for verdict in self.clean if verdict is not Valid.UNKNOWN]
         return exits.worst([*codes, exits.UNKNOWN if self.unproven or self.is_masked else exits.VALID])
 
     @property
     def is_masked(self) -> bool:
-        """Whether no cell passed, and bugs of the main branch may hide those of the tested branch."""
-        return Valid.VALID not in self.clean and any(e.bug.inherited and e.cells for e in self.entries)
+        """Whether no job passed, and bugs of the main branch may hide those of the tested branch."""
+        return Valid.VALID not in self.clean and any(e.bug.inherited and e.jobs for e in self.entries)
 
     @property
     def undecided(self) -> list[str]:
-        """The configurations of which more cells have the verdict `unknown` than `valid`."""
+        """The configurations of which more jobs have the verdict `unknown` than `valid`."""
         tested: defaultdict[str, Counts] = defaultdict(Counts)
         for count in self.counts:
             if count.mutant is None:
-                tested[count.label][count.verdict] = tested[count.label].get(count.verdict, 0) + count.cells
+                tested[count.label][count.verdict] = tested[count.label].get(count.verdict, 0) + count.jobs
         return [
             label
             for label, counts in tested.items()
@@ -180,11 +180,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def total(counts: Iterable[Count]) -> Counts:
-    """Returns the number of cells with each verdict, the worst verdict first."""
+    """Returns the number of jobs with each verdict, the worst verdict first."""
     found = dict.fromkeys(PRECEDENCE, 0)
     for count in counts:
-        found[count.verdict] += count.cells
-    return {verdict: cells for verdict, cells in found.items() if cells}
+        found[count.verdict] += count.jobs
+    return {verdict: jobs for verdict, jobs in found.items() if jobs}
 
 
 def summarise(
@@ -194,14 +194,14 @@ def summarise(
     *,
     notes: Mapping[str, Note] = MappingProxyType({}),
     left: int = 0,
-    planned: Iterable[Cell] = (),
+    planned: Iterable[Job] = (),
 ) -> Summary:
     """Summarises a night. `folder` is the campaign's folder.
 
-    `left` is the number of cells without a result. `planned` has one cell of each configuration that the night should test.
+    `left` is the number of jobs without a result. `planned` has one job of each configuration that the night should test.
     """
     planned = [*planned]
-    settings = {cell.digest: cell.settings for cell in planned}
+    settings = {job.digest: job.settings for job in planned}
     counts = tuple(outcomes.counts(night))
     untested = outcomes.untested(night)
     day = date.fromisoformat(night.started[:10])
@@ -236,12 +236,12 @@ def summarise(
         name=folder.name,
         night=night,
         entries=tuple(
-            sorted(entries, key=lambda e: (e.accepted, PRECEDENCE.index(e.verdict), not e.new, -e.cells))
+            sorted(entries, key=lambda e: (e.accepted, PRECEDENCE.index(e.verdict), not e.new, -e.jobs))
         ),
         gone=tuple(outcomes.fixed(night)),
         counts=counts,
         left=left,
-        not_run=tuple(sorted({cell.label for cell in planned} - tested)),
+        not_run=tuple(sorted({job.label for job in planned} - tested)),
         untested=untested,
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
@@ -269,17 +269,17 @@ def plugins_of(run: Path) -> Iterable[str]:
 
 
 def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
-    """Returns the settings of a cell.
+    """Returns the settings of a job.
 
     `chosen` maps the digests of this night's configurations to the settings that the user chose. For other
     configurations, returns the settings from the database, but without paths and hosts, because a stranger may have
     written the database.
     """
-    if (own := chosen.get(row.cell.partition("-")[0])) is not None:
+    if (own := chosen.get(row.job.partition("-")[0])) is not None:
         return msgspec.structs.replace(own, seed=row.settings["seed"])
     return configuration.saved(row.settings, source=row.label)
 
 
 def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
-    """Returns the command that runs a cell again. `chosen` is as in `settings_of`."""
+    """Returns the command that runs a job again. `chosen` is as in `settings_of`."""
     return results.command_of(settings_of(row, chosen))

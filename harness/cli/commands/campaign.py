@@ -1,4 +1,4 @@
-"""`sunder campaign`: runs all cells of a campaign file and summarises the night."""
+"""`sunder campaign`: runs all jobs of a campaign file and summarises the night."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, grouping
 from sunder.harness.campaign import dask as clusters
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
 from sunder.harness.campaign.outcomes.database import MISSED, not_written
 from sunder.harness.campaign.versions import Releases
@@ -55,7 +55,7 @@ every PAGE_SECONDS."""
 @with_workers
 @option(
     "--cluster",
-    "run the cells on the workers of this Dask scheduler, such as tcp://host:8786 (see `sunder docs nightly`)",
+    "run the jobs on the workers of this Dask scheduler, such as tcp://host:8786 (see `sunder docs nightly`)",
     "ADDRESS",
 )
 @option(
@@ -75,7 +75,7 @@ every PAGE_SECONDS."""
 )
 @option("--resume", "continue the last night where it stopped")
 @with_user_settings
-@option("--dry-run", "list the cells and run nothing")
+@option("--dry-run", "list the jobs and run nothing")
 def campaign(
     file: Path,
     budget: str | None,
@@ -90,7 +90,7 @@ def campaign(
 ) -> int:
     """Run many configurations with many seeds.
 
-    FILE lists the configurations and seeds; each combination of the two is a cell. Each result is stored
+    FILE lists the configurations and seeds; each combination of the two is a job. Each result is stored
     immediately, so --resume can continue a stopped campaign. At the end, failures are shrunk and grouped into bugs.
 
     \b
@@ -100,7 +100,7 @@ def campaign(
     """
     if cluster is not None and workers is not None:
         raise UsageError(
-            "--workers is for this machine, but the cells run on --cluster: leave one of them out"
+            "--workers is for this machine, but the jobs run on --cluster: leave one of them out"
         )
     base = branch_point(since) if since else ""
     releases = releases_of(versions) if versions is not None else None
@@ -114,10 +114,10 @@ def campaign(
     for system, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
         screen.note(f"skipping {system}: {reason}")
     if dry_run:
-        cells = plan.cells(int(time.time()))
-        for label, seeds in Counter(cell.label for cell in cells.values()).items():
+        jobs = plan.jobs(int(time.time()))
+        for label, seeds in Counter(job.label for job in jobs.values()).items():
             screen.out(f"{label}  {count(seeds, 'seed')}")
-        screen.note(f"{len(plan.configurations)} configurations, {len(cells)} cells; nothing was run")
+        screen.note(f"{len(plan.configurations)} configurations, {len(jobs)} jobs; nothing was run")
         return exits.VALID
     options = {
         "--cluster": cluster,
@@ -129,7 +129,7 @@ def campaign(
     resuming = shlex.join(["sunder", "campaign", str(file), *flags, *plugins.words(), "--resume"])
     with (
         clusters.connected(cluster, screen.note) as machines,
-        closing(campaigns.Campaign(plan, resume=resume, run_cells=machines.run_cells)) as running,
+        closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
         frozen(running.revision),
     ):
         was_reported = running.night.finished is not None and (plan.folder / exports.JSON).is_file()
@@ -150,10 +150,10 @@ def campaign(
         if running.broken_off:
             screen.note(f"{running.broken_off}, then continue with `{resuming}`")
             lost = running.unsaved
-            last = [exits.OF[lost.verdict]] if lost is not None and lost.cell.settings.mutant is None else []
+            last = [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.mutant is None else []
             return exits.worst([code, exits.HARNESS_ERROR, *last])
         if running.left:
-            screen.note(f"the budget is spent; {running.left} cells were not run: continue with `{resuming}`")
+            screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
         return code
@@ -210,7 +210,7 @@ note_incomplete = cache(screen.note)  # prints each message once
 def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: summary.Entry) -> bool:
     """Returns whether a search could still find the commit or version that introduced a bug."""
     bug = entry.bug
-    if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.cells:
+    if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
         return False
     simulated = running.outcomes.example(bug).world == "sim"
     has_versions = (top() / ".git").exists() if simulated else releases is not None
@@ -218,25 +218,25 @@ def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: 
 
 
 def announce(running: campaigns.Campaign, *, resume: bool, goes_on: bool) -> None:
-    """Prints how many cells will run, and notes about anything unusual.
+    """Prints how many jobs will run, and notes about anything unusual.
 
-    If no cell is left to run, `goes_on` says whether the night's bugs are checked again.
+    If no job is left to run, `goes_on` says whether the night's bugs are checked again.
     """
     plan, night = running.plan, running.night
     screen.note(
-        f"{plan.name}, night {night.id}: {running.left} of {running.total} cells to run;"
+        f"{plan.name}, night {night.id}: {running.left} of {running.total} jobs to run;"
         f" results go to {plan.folder / campaigns.DATABASE}"
     )
     if resume and running.is_new:
         screen.note(f"--resume found no earlier night in {plan.folder}, so this command starts a new night")
     elif goes_on and not running.left:
-        screen.note(f"night {night.id} has run all its cells: checking its bugs again")
+        screen.note(f"night {night.id} has run all its jobs: checking its bugs again")
     elif resume and not running.left:
         screen.note(f"night {night.id} is complete: leave out --resume to start a new night")
 
 
 def follow(running: campaigns.Campaign) -> bool:
-    """Runs the cells and prints failures as they occur. Returns True if the user interrupted the command."""
+    """Runs the jobs and prints failures as they occur. Returns True if the user interrupted the command."""
     next_page = 0.0
 
     def look(progress: str) -> None:
@@ -256,10 +256,10 @@ def follow(running: campaigns.Campaign) -> bool:
     try:
         with screen.line() as show:
             for result in running.results(look=look):
-                if result.cell.settings.mutant is None and result.verdict is not Valid.VALID:
+                if result.job.settings.mutant is None and result.verdict is not Valid.VALID:
                     message = result.answer.message.removeprefix(f"{result.verdict}: ")
                     screen.note(
-                        f"{result.verdict}: {result.cell.label} seed {result.cell.settings.seed}: {message}"
+                        f"{result.verdict}: {result.job.label} seed {result.job.settings.seed}: {message}"
                     )
                     if result.verdict is Valid.INVALID and result.answer.error:
                         screen.note(result.answer.error)
@@ -280,7 +280,7 @@ def summarised(running: campaigns.Campaign) -> summary.Summary:
         notes=plan.notes,
         left=running.left,
         planned=[
-            Cell(c) for c in plan.configurations if c.mutant is None and c.system not in running.untested
+            Job(c) for c in plan.configurations if c.mutant is None and c.system not in running.untested
         ],
     )
 
@@ -315,7 +315,7 @@ def conclude(
                     since=since,
                     own={pair for s in plan.configurations for pair in own_settings(s).items()},
                     workers=plan.workers or machines.threads(),
-                    run_cells=machines.run_cells,
+                    run_jobs=machines.run_jobs,
                     branches=plan.file.branches,
                     replay=machines.replay,
                     go_on=lambda: not running.is_late(),

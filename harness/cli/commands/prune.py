@@ -10,7 +10,7 @@ from rich.filesize import decimal as file_size
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.cells import Cell
+from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import NotWritten, opened
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.config.settings import UsageError
@@ -83,7 +83,7 @@ def deletable(root: Path, keep: int) -> Iterator[Path]:
         if verdict not in (Valid.VALID, Valid.INVALID) or not (root / path / run_files.REPORT).is_file():
             continue  # skip runs without a report, because they are still being written
         if verdict is Valid.VALID or run.settings.mutant is not None or path in fixed:
-            kind = f"{Cell(run.settings).digest} {run.settings.withheld}"
+            kind = f"{Job(run.settings).digest} {run.settings.withheld}"
             seen[kind] += 1
             if seen[kind] > keep:
                 yield root / path

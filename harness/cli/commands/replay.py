@@ -123,24 +123,22 @@ def run_branches(settings: Settings, seconds: float, seeds: list[int]) -> int:
     """Repeats a run up to this time, and continues it once with each seed. Prints the verdicts, and returns the worst
     exit code.
     """
-    from sunder.harness.campaign.cells import Cell
-    from sunder.harness.campaign.pool import run_cells
+    from sunder.harness.campaign.jobs import Job
+    from sunder.harness.campaign.pool import run_jobs
 
-    cells = {Cell(branch(settings, seconds, seed)): seed for seed in seeds}
-    configuration.validate(next(iter(cells)).settings)
+    jobs = {Job(branch(settings, seconds, seed)): seed for seed in seeds}
+    configuration.validate(next(iter(jobs)).settings)
     if settings.world == "vm":
         from sunder.harness.run import emulated
 
         emulated.prepare(settings, seconds)
     codes: list[int] = []
-    with closing(run_cells(cells, runs=settings.runs)) as running:
+    with closing(run_jobs(jobs, runs=settings.runs)) as running:
         for result in running:
             codes.append(exits.OF[result.verdict])
-            screen.prose(
-                f"seed {cells[result.cell]}: {screen.headline(result.verdict, result.answer.message)}"
-            )
+            screen.prose(f"seed {jobs[result.job]}: {screen.headline(result.verdict, result.answer.message)}")
             if result.verdict is not Valid.VALID and result.answer.folder:
-                screen.note(dict(next_commands(result.answer.folder, result.cell.settings))["replay"])
+                screen.note(dict(next_commands(result.answer.folder, result.job.settings))["replay"])
     screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} branches are invalid")
     return exits.worst(codes)
 

@@ -19,7 +19,7 @@ import click
 import msgspec
 
 from sunder.checkers.obligations import Obligation
-from sunder.checkers.registry import PROMISES
+from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
@@ -40,7 +40,7 @@ from sunder.history.history import History
 from sunder.history.op import Header
 
 GROUPS = {
-    "What to test": "system options client plugins workload checkers waive combination mutant",
+    "What to test": "system options client plugins workload checkers waive preset mutant",
     "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose containers leave_running",
@@ -98,7 +98,7 @@ def run(
 
     \b
         sunder run --nemesis partition,kill --time 30s
-        sunder run --combination handoff-only --seed 7
+        sunder run --preset handoff-only --seed 7
         sunder run --option n=5,w=3 --world docker
     """
     if client is not None:
@@ -471,5 +471,5 @@ def list_descriptions(kind: str) -> dict[str, str]:
     if kind == "system":
         return {name: SYSTEMS.description(name) for name in known}
     if kind == "checker":
-        return {name: f"Checks that {PROMISES[name]}." if name in PROMISES else "" for name in known}
+        return {name: f"Checks that {GUARANTEES[name]}." if name in GUARANTEES else "" for name in known}
     return {name: each.description for name, each in known.items()}

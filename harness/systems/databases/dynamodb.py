@@ -50,7 +50,7 @@ SESSION, CREATING = boto3.session.Session(), threading.Lock()
 class Dynamodb(Service):
     emulator = f"PYTHONPATH={FOLDER} exec python3 server.py"
     install = "run `pip install 'moto[server,dynamodb]'`"
-    promises = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
+    guarantees = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
 
     def emulator_folder(self):
         found = find_spec("moto")

@@ -38,7 +38,7 @@ class Patroni(sunder.System):
     }
     last_read_seconds = 60.0
     nemesis_interval_seconds = 30.0  # Patroni replaces a dead primary after 20 s
-    promises = {"append": "serializable"}
+    guarantees = {"append": "serializable"}
     synchronous_mode = sunder.option("each commit waits for a replica", True)
 
     def command(self, node, nodes):

@@ -12,7 +12,7 @@ class Rabbitmq(sunder.System):
     packages = ("rabbitmq-server",)
     port = 5672
     expected_exits = (sunder.ExpectedExit("disk-full", "enospc"),)
-    promises = {"queue": {"delivery": "at-least-once"}}
+    guarantees = {"queue": {"delivery": "at-least-once"}}
 
     def command(self, node, nodes):
         return "exec /usr/lib/rabbitmq/bin/rabbitmq-server"

@@ -32,7 +32,7 @@ SCHEMA = f"CREATE TABLE IF NOT EXISTS {TABLE} (k STRING(MAX), v STRING(MAX)) PRI
 class Spanner(Service):
     emulator = f"exec {FOLDER}/emulator_main --host_port {ADDRESS}"
     install = "run `gcloud components install cloud-spanner-emulator`"
-    promises = dict.fromkeys(("append", "wr", "long-fork"), "strict-serializable")
+    guarantees = dict.fromkeys(("append", "wr", "long-fork"), "strict-serializable")
 
     def emulator_folder(self):
         found = shutil.which("gcloud")

@@ -117,9 +117,9 @@ def engine(answer_s: float = ANSWER_S) -> Engine:
     try:
         if host.startswith("unix://"):
             # Try to connect first, because the SDK leaves its socket open if it cannot connect.
-            with socket.socket(socket.AF_UNIX) as trial:
-                trial.settimeout(answer_s)
-                trial.connect(host.removeprefix("unix://"))
+            with socket.socket(socket.AF_UNIX) as probe:
+                probe.settimeout(answer_s)
+                probe.connect(host.removeprefix("unix://"))
         return cast("Any", docker).from_env(timeout=answer_s)
     except (OSError, docker.errors.DockerException) as trouble:
         raise NoEngine(

@@ -239,9 +239,9 @@ class PodNode(RunningNode):
         """Returns the address from which this machine connects to the pod. Empty if it connects through a tunnel."""
         if self.tunnel_port:
             return ""
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
-            trial.connect((self.address, self.program.port))  # sends nothing
-            return str(trial.getsockname()[0])
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((self.address, self.program.port))  # sends nothing
+            return str(probe.getsockname()[0])
 
     def delete(self) -> str:
         """Deletes the pod. Raises KubernetesProblem if its name or its data would be lost."""

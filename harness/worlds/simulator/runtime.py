@@ -17,7 +17,7 @@ from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.harness.worlds.world import Refused, Silence
 from sunder.store.api import traced
-from sunder.store.promises import Promise
+from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime
 
 EPOCH_NS = 1_767_225_600_000_000_000
@@ -160,9 +160,9 @@ class SimRuntime:
         network: Network,
         seed: int,
         trace: Trace,
-        check: Callable[[str, Promise], None],
+        check: Callable[[str, Invariant], None],
     ) -> None:
-        """`check(node, promise)` is called for each promise of the node."""
+        """`check(node, invariant)` is called for each invariant of the node."""
         self.node = machine.name
         self._check = check
         self.born = moment(loop.now_ns)
@@ -214,9 +214,9 @@ class SimRuntime:
         if not self.gate.shut:
             self._machine.log(text)
 
-    def promised(self, promise: Promise) -> None:
+    def check_invariant(self, invariant: Invariant) -> None:
         if not self.gate.shut:
-            self._check(self.node, promise)
+            self._check(self.node, invariant)
 
     def halt(self, reason: str) -> None:
         if self.gate.shut:

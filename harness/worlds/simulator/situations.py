@@ -11,23 +11,23 @@ from typing import cast
 from sunder.harness.machine.wallclock import TRUE
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Machine
-from sunder.store import promises
+from sunder.store import invariants
 from sunder.store.log import MERGE
 from sunder.store.node import Node
 
-EVENTS: dict[type[promises.Promise], str] = {
-    promises.Acknowledged: "a successful write",
-    promises.Answered: "a successful read",
-    promises.Failed: "a request without a quorum",
-    promises.HintDeleted: "a delivered hint",
-    promises.Fetched: "a new home replica",
-    promises.CopyDeleted: "a key that moved to another node",
-    promises.TombstoneRemoved: "a removed tombstone",
-    promises.ClockShortened: "a shortened clock",
-    promises.DiskChecked: "a disk check",
-    promises.Recovered: "a start of a node",
+EVENTS: dict[type[invariants.Invariant], str] = {
+    invariants.Acknowledged: "a successful write",
+    invariants.Answered: "a successful read",
+    invariants.Failed: "a request without a quorum",
+    invariants.HintDeleted: "a delivered hint",
+    invariants.Fetched: "a new home replica",
+    invariants.CopyDeleted: "a key that moved to another node",
+    invariants.TombstoneRemoved: "a removed tombstone",
+    invariants.ClockShortened: "a shortened clock",
+    invariants.DiskChecked: "a disk check",
+    invariants.Recovered: "a start of a node",
 }
-"""What the nodes report (store/promises.py), in words."""
+"""What the nodes report (store/invariants.py), in words."""
 
 CONDITIONS = (
     "a membership change",
@@ -48,14 +48,14 @@ class Situations:
     def __init__(self, machines: Mapping[str, Machine], network: Network) -> None:
         self._machines = machines
         self._network = network
-        self._events: set[type[promises.Promise]] = set()
+        self._events: set[type[invariants.Invariant]] = set()
         self._conditions: set[tuple[bool, ...]] = set()
 
-    def look(self, name: str, promise: promises.Promise) -> None:
-        """Records the situation of a node that makes a promise."""
+    def look(self, name: str, invariant: invariants.Invariant) -> None:
+        """Records the situation of a node that reports an invariant."""
         machine, links = self._machines[name], self._network.links[name].values()
         node = cast("Node", machine.node)
-        self._events.add(type(promise))
+        self._events.add(type(invariant))
         self._conditions.add(
             (
                 node.ring.state.change is not None,
@@ -68,7 +68,7 @@ class Situations:
         )
 
     def reached(self) -> dict[str, bool]:
-        """Returns for each of the `SITUATIONS` whether it occurred. The dict is empty if no node has made a promise."""
+        """Returns for each of the `SITUATIONS` whether it occurred. The dict is empty if no node has reported an invariant."""
         if not self._events:
             return {}
         found = {EVENTS[event] for event in self._events}

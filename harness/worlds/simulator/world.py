@@ -21,10 +21,10 @@ from sunder.harness.machine.processes import handling, interruptible
 from sunder.harness.worlds.link_quality import Train, link_states
 from sunder.harness.worlds.simulator.draws import Draws, Latencies, table_of
 from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
+from sunder.harness.worlds.simulator.invariants import Invariants
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
-from sunder.harness.worlds.simulator.promises import Promises
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
 from sunder.harness.worlds.simulator.situations import Situations
@@ -35,7 +35,7 @@ from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
 from sunder.history.stored import without_gc
 from sunder.nemeses.fault import Evidence, Fault
-from sunder.store.promises import Promise
+from sunder.store.invariants import Invariant
 
 CLIENT_NS = table_of(((0, 200_000), (950, 600_000), (1000, 1_000_000)))
 """How long a message between a client and a node takes, in each direction. Faults do not change this."""
@@ -114,7 +114,7 @@ class SimWorld:
         self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
         self._network = network = Network(self.loop, nodes, draws, self.trace)
         self._reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
-        self.promises = Promises(self.machines, self._reachability, lambda: self.loop.now_ns)
+        self.invariants = Invariants(self.machines, self._reachability, lambda: self.loop.now_ns)
         self.situations = Situations(self.machines, network)
         self._processes = {
             name: SimProcess(
@@ -123,7 +123,7 @@ class SimWorld:
                 network,
                 draws,
                 build,
-                partial(SimRuntime, self.loop, machine, network, seed, self.trace, self._promised),
+                partial(SimRuntime, self.loop, machine, network, seed, self.trace, self._check_invariant),
                 partial(self.transport, name, client="probe"),
             )
             for name, machine in self.machines.items()
@@ -137,15 +137,15 @@ class SimWorld:
         }
         """The delays of requests and the delays of responses, for each node. They are the same for all clients."""
         self.errors: list[str] = []
-        """Errors in the checks of promises."""
+        """Errors in the checks of invariants."""
         self._ran = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
 
-    def _promised(self, name: str, promise: Promise) -> None:
-        """Checks a promise of a node. An error in the check must not affect the node."""
+    def _check_invariant(self, name: str, invariant: Invariant) -> None:
+        """Checks an invariant of a node. An error in the check must not affect the node."""
         try:
-            self.situations.look(name, promise)
-            self.promises.check(name, promise)
+            self.situations.look(name, invariant)
+            self.invariants.check(name, invariant)
         except msgspec.DecodeError:
             pass  # a record is damaged, and other checkers judge that
         except Exception:
@@ -277,7 +277,7 @@ class SimWorld:
     def _close(self) -> None:
         self.trace.seal()
         self._stop_nodes()
-        self.promises.close()
+        self.invariants.close()
         # Drop the pending callbacks of nodes, but not those of asyncio, which have None instead of arguments.
         of_nodes = [entry for entry in self.loop.ready if entry[1] is not None]
         for entry in of_nodes:

@@ -8,7 +8,7 @@ import sunder
 
 class CloudNativePg(sunder.System):
     port = 5432
-    promises = {"append": "serializable"}
+    guarantees = {"append": "serializable"}
     last_read_seconds = 60.0
 
     def formed(self, cluster):

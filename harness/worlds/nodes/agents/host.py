@@ -232,9 +232,9 @@ def _remove(path: str) -> None:
 
 def has_address(address: str) -> bool:
     """Whether the address belongs to this machine."""
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            trial.bind((address, 0))
+            probe.bind((address, 0))
         except OSError:
             return False
     return True
@@ -247,9 +247,9 @@ def cluster_address(wanted: str) -> str:
     """
     if re.fullmatch(r"[\d.]+", wanted) and has_address(wanted):
         return wanted
-    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
-        trial.connect(("192.0.2.1", 9))  # sends nothing
-        return trial.getsockname()[0]
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.connect(("192.0.2.1", 9))  # sends nothing
+        return probe.getsockname()[0]
     return ""
 
 

@@ -1,4 +1,4 @@
-"""The simulator checks each promise of the built-in store when a node makes it. It reports exactly the false ones."""
+"""The simulator checks each invariant of the built-in store when a node reports it. It reports exactly the false ones."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from simulated import Scene
 
-from sunder.harness.worlds.simulator.promises import NEEDLESS_MAX, RECENTLY_NS, Broken
+from sunder.harness.worlds.simulator.invariants import NEEDLESS_MAX, RECENTLY_NS, Broken
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Restart, Rot, Wipe
-from sunder.store import promises, versions
+from sunder.store import invariants, versions
 from sunder.store.messages import Request
 from sunder.store.versions import Record, Version
 
@@ -26,9 +26,9 @@ def request(method: str) -> Request:
 
 
 def reported(act: Act, **settings: Any) -> list[Broken]:
-    """Writes the key `x`, plays a scene, and returns the broken promises that the simulator found."""
+    """Writes the key `x`, plays a scene, and returns the broken invariants that the simulator found."""
     scene, found = Scene(**settings), list[Broken]()
-    scene.world.promises.report = found.append
+    scene.world.invariants.report = found.append
 
     async def begin(s: Scene) -> None:
         assert (await s.ask("n1", "PUT", "/kv/b/x", b'{"id":5}')).status == 204
@@ -39,21 +39,21 @@ def reported(act: Act, **settings: Any) -> list[Broken]:
     return found
 
 
-def promise(s: Scene, made: promises.Promise, node: str = "n1", times: int = 1) -> None:
+def invariant(s: Scene, made: invariants.Invariant, node: str = "n1", times: int = 1) -> None:
     for _ in range(times):
-        s.nodes[node].runtime.promised(made)
+        s.nodes[node].runtime.check_invariant(made)
 
 
 async def acknowledge(s: Scene) -> None:
-    promise(s, promises.Acknowledged(KEY, NOWHERE, request("PUT")))
+    invariant(s, invariants.Acknowledged(KEY, NOWHERE, request("PUT")))
 
 
 async def answer(s: Scene) -> None:
-    promise(s, promises.Answered(KEY, NOWHERE, request("GET")))
+    invariant(s, invariants.Answered(KEY, NOWHERE, request("GET")))
 
 
 async def delete_a_hint(s: Scene) -> None:
-    promise(s, promises.HintDeleted((await s.homes("x"))[0], KEY, versions.encode(NOWHERE)))
+    invariant(s, invariants.HintDeleted((await s.homes("x"))[0], KEY, versions.encode(NOWHERE)))
 
 
 async def become_a_home_replica_without_the_data(s: Scene) -> None:
@@ -63,23 +63,23 @@ async def become_a_home_replica_without_the_data(s: Scene) -> None:
     for name, new in s.nodes.items():
         new.ring.adopt(node.ring.state)
         if name not in homes:
-            promise(s, promises.Fetched(), name)
+            invariant(s, invariants.Fetched(), name)
 
 
 async def delete_the_last_copy(s: Scene) -> None:
     homes = await s.homes("x")
     for home in homes:
         s.nodes[home].replica.drop(KEY)
-    promise(s, promises.CopyDeleted(KEY), homes[0])
+    invariant(s, invariants.CopyDeleted(KEY), homes[0])
 
 
 async def remove_a_tombstone(s: Scene) -> None:
     record = s.nodes[(await s.homes("x"))[0]].replica.record(KEY)
-    promise(s, promises.TombstoneRemoved(KEY, versions.encode(Record(record.clock))))
+    invariant(s, invariants.TombstoneRemoved(KEY, versions.encode(Record(record.clock))))
 
 
 async def shorten_a_clock(s: Scene) -> None:
-    promise(s, promises.ClockShortened(KEY, Record((), NOWHERE.versions)))
+    invariant(s, invariants.ClockShortened(KEY, Record((), NOWHERE.versions)))
 
 
 async def overlook_damage(s: Scene) -> None:
@@ -87,7 +87,7 @@ async def overlook_damage(s: Scene) -> None:
     await s.world.inject(Rot(("n1",), flips=20))
     await s.world.sleep(1)
     log.segments.append(log.segments[-1])  # the damaged file is complete now
-    promise(s, promises.DiskChecked(), times=2)
+    invariant(s, invariants.DiskChecked(), times=2)
 
 
 async def lose_the_disk_without_a_fault(s: Scene) -> None:
@@ -99,7 +99,7 @@ async def lose_the_disk_without_a_fault(s: Scene) -> None:
 
 async def fail_without_need(s: Scene) -> None:
     await s.world.sleep(5_000_000_000)
-    promise(s, promises.Failed(KEY, request("GET")), times=NEEDLESS_MAX + 1)
+    invariant(s, invariants.Failed(KEY, request("GET")), times=NEEDLESS_MAX + 1)
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ async def fail_without_need(s: Scene) -> None:
         (fail_without_need, "needless-failures"),
     ],
 )
-def test_a_false_promise_is_reported_at_once(act: Act, kind: str) -> None:
+def test_a_false_invariant_is_reported_at_once(act: Act, kind: str) -> None:
     assert [broken.kind for broken in reported(act)] == [kind]
 
 
@@ -128,7 +128,7 @@ def test_a_report_says_what_each_node_had_stored() -> None:
     assert sorted(broken.stored.values()) == ["5", "5", "5", "nothing", "nothing"]
 
 
-def test_promises_about_copies_are_not_judged_after_a_disk_was_destroyed() -> None:
+def test_invariants_about_copies_are_not_judged_after_a_disk_was_destroyed() -> None:
     async def destroy(s: Scene) -> None:
         await s.world.inject(Wipe(("n2",)))
         await s.world.inject(Restart(("n2",)))
@@ -139,7 +139,7 @@ def test_promises_about_copies_are_not_judged_after_a_disk_was_destroyed() -> No
     assert len(reported(destroy)) == 1
 
 
-def test_hints_restarts_and_deletes_break_no_promise() -> None:
+def test_hints_restarts_and_deletes_break_no_invariant() -> None:
     async def use(s: Scene) -> None:
         homes = await s.homes("x")
         others = tuple(node for node in s.nodes if node != homes[0])
@@ -160,7 +160,7 @@ def test_a_value_that_is_only_not_synced_is_not_called_missing() -> None:
     async def delete_hint_early(s: Scene) -> None:
         home, record = s.nodes["n1"].coordinator.place(KEY).homes[0], versions.encode(NOWHERE)
         s.nodes[home].replica.join(KEY, record)
-        promise(s, promises.HintDeleted(home, KEY, record))
+        invariant(s, invariants.HintDeleted(home, KEY, record))
 
     [broken] = reported(delete_hint_early)
     assert broken.why.endswith("has not synced it to its disk yet")

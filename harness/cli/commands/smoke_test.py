@@ -77,10 +77,10 @@ def try_(file: Path, **flags: Any) -> int:
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "
         "For other workloads, add methods to the client (see `sunder docs your-database`)."
     )
-    if unclear := [name for name in system.workloads if system.lacks_promise(name)]:
-        example = f'`promises = {{"{unclear[0]}": "serializable"}}`'
+    if unclear := [name for name in system.workloads if system.lacks_guarantee(name)]:
+        example = f'`guarantees = {{"{unclear[0]}": "serializable"}}`'
         screen.prose(
-            f"       For {' and '.join(unclear)}, first say what {name} promises: add {example} to a class derived from sunder.System."
+            f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example} to a class derived from sunder.System."
         )
     return exits.VALID
 
@@ -98,14 +98,14 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
     working: list[str] = []
     first, suffix, wrong = system.settings, system.suffix, False
     for name in system.workloads:
-        if system.lacks_promise(name):
+        if system.lacks_guarantee(name):
             continue
         began = time.monotonic()
         system.settings = replace(system.settings, workload=name)
         system.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
         try:
             connection = system.connection(world.transport(node, client="0"), node)
-            await perform(connection, system.settings, system.guarantees())
+            await perform(connection, system.settings, system.build_guarantees())
             if name == "lock":
                 other = system.connection(world.transport(node, client="1"), node)
                 await check_held_lock(connection, other)
@@ -170,8 +170,8 @@ async def perform(connection: DriverConnection, settings: Settings, guarantees: 
     tried, succeeded = set[str](), set[str]()
     try:
         if workload.name in ("register", "set", "cas-register"):
-            promised = guarantees.get("linearizability")
-            await _check_new_key(connection, promised, compares=workload.name != "register")
+            guaranteed = guarantees.get("linearizability")
+            await _check_new_key(connection, guaranteed, compares=workload.name != "register")
         for ask in islice(sequence(workload.generator(options), draws(1)), OPERATIONS):
             asked = client.prepare(Op(0, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
             asked = recorder.invoke(asked)
@@ -193,9 +193,9 @@ async def perform(connection: DriverConnection, settings: Settings, guarantees: 
             raise Wrong(f"{verdict.reason}")
 
 
-async def _check_new_key(connection: DriverConnection, promised: object, *, compares: bool) -> None:
+async def _check_new_key(connection: DriverConnection, guaranteed: object, *, compares: bool) -> None:
     """Raises Wrong if the client misreports a key that was never written."""
-    initial = cast("dict[str, Any]", promised).get("initial") if isinstance(promised, dict) else None
+    initial = cast("dict[str, Any]", guaranteed).get("initial") if isinstance(guaranteed, dict) else None
     try:
         found = await connection.perform("get", "new", None)
     except (Definite, Indefinite) as problem:
@@ -205,7 +205,7 @@ async def _check_new_key(connection: DriverConnection, promised: object, *, comp
     if found != [each for each in (initial,) if each is not None]:
         raise Wrong(
             f"`read` of a key that was never written returned {found[0] if found else None!r}, but should return {initial}. If all "
-            "keys begin with a value, add it to `promises`, such as {'register': {'initial': 0}}."
+            "keys begin with a value, add it to `guarantees`, such as {'register': {'initial': 0}}."
         )
     if compares:
         with suppress(Definite, Indefinite):

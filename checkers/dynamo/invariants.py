@@ -1,7 +1,7 @@
-"""Checks that each promise of the built-in store is true at the moment when the store makes it.
+"""Reports the invariants of the built-in store that the simulator found broken.
 
-For example, a node that acknowledges a write promises that W copies exist. The simulator sees what all nodes store. So
-it checks each promise at once, and records the broken ones (harness/worlds/simulator/promises.py). The store soon
+For example, W copies must exist when a node acknowledges a write. The simulator sees what all nodes store. So
+it checks each invariant at once, and records the broken ones (harness/worlds/simulator/invariants.py). The store soon
 repairs the damage of many bugs, so checkers that judge the end of a run cannot see it.
 """
 
@@ -31,7 +31,7 @@ WRITES_MAX = 3
 
 
 class Broken(msgspec.Struct, frozen=True):
-    """A broken promise, as the simulator records it."""
+    """A broken invariant, as the simulator records it."""
 
     kind: str
     why: str
@@ -39,24 +39,24 @@ class Broken(msgspec.Struct, frozen=True):
     stored: dict[str, str] = {}
 
 
-class Promises:
-    name = "promises"
+class Invariants:
+    name = "invariants"
     rank = tuple(MESSAGES)
 
     def check(self, history: History) -> Verdict:
-        looks = history.observed("promise")
+        looks = history.observed("invariant")
         anomalies = [found for look in looks if (found := _anomaly(history, look))]
-        undecided = "" if history.header.world == "sim" else "only the simulator checks promises"
+        undecided = "" if history.header.world == "sim" else "only the simulator checks invariants"
         return conclude(history, self, anomalies, undecided=undecided, judged=True)
 
 
 def _anomaly(history: History, look: Operation) -> Anomaly | None:
-    """Describes a broken promise. Returns None if it concerns a value that no client has written."""
+    """Describes a broken invariant. Returns None if it concerns a value that no client has written."""
     try:
         broken = msgspec.convert(look.value, Broken)
         message = MESSAGES[broken.kind]
     except (msgspec.ValidationError, KeyError) as problem:
-        raise Malformed(f"event {look.index} is not a broken promise: {problem}") from None
+        raise Malformed(f"event {look.index} is not a broken invariant: {problem}") from None
     writes = _writes(history, look, broken.ids)
     if broken.ids and not writes:
         return None

@@ -1,9 +1,9 @@
-# The standard combinations of workload, faults and options. `combinations: standard` in a campaign runs all of them.
+# The standard presets of workload, faults and options. `presets: standard` in a campaign runs all of them.
 #
-# Some use only one repair mechanism, because the others would hide its bugs. Many combinations use many keys. Most values are
+# Some use only one repair mechanism, because the others would hide its bugs. Many presets use many keys. Most values are
 # then never overwritten, and the final reads reveal lost writes.
 
-# The settings that a combination does not change. Most runs have ten seconds of load and faults.
+# The settings that a preset does not change. Most runs have ten seconds of load and faults.
 defaults:
   workload: register
   nemesis: partition,kill,pause

@@ -1,4 +1,4 @@
-"""A cell is one test of a campaign: a configuration with a seed."""
+"""A job is one test of a campaign: a configuration with a seed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NOT_IDENTITY = ("seed", "runs", "leave_running")
 """Settings that do not change what is tested."""
 
 
-class Cell(msgspec.Struct, frozen=True):
+class Job(msgspec.Struct, frozen=True):
     """One test of a campaign."""
 
     settings: Settings
@@ -36,14 +36,14 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """An id of the cell, which is the same every night. It consists of the configuration's digest and the seed."""
+        """An id of the job, which is the same every night. It consists of the configuration's digest and the seed."""
         return f"{self.digest}-{self.settings.seed}"
 
     def is_sampled(self, share: float) -> bool:
-        """Returns whether the cell is in a sample of this share of all cells. The sample is the same every night.
+        """Returns whether the job is in a sample of this share of all jobs. The sample is the same every night.
 
-        >>> cells = [Cell(Settings(seed=seed)) for seed in range(1_000)]
-        >>> sum(cell.is_sampled(0.02) for cell in cells) in range(5, 50), sum(cell.is_sampled(1.0) for cell in cells)
+        >>> jobs = [Job(Settings(seed=seed)) for seed in range(1_000)]
+        >>> sum(job.is_sampled(0.02) for job in jobs) in range(5, 50), sum(job.is_sampled(1.0) for job in jobs)
         (True, 1000)
         """
         return int.from_bytes(hashlib.sha256(self.key.encode()).digest()[:8]) < share * (1 << 64)
@@ -60,7 +60,7 @@ def _names(s: Settings) -> tuple[str, str]:
     digest = hashlib.sha256("\0".join(words).encode()).hexdigest()[:16]
     label: list[str] = []
     # The default workload depends on the system, so the label always names the workload.
-    for word in configuration.flags(s, also=() if s.combination else ("workload",)):
+    for word in configuration.flags(s, also=() if s.preset else ("workload",)):
         if word.startswith("--"):
             label.append(word[2:])
         else:
@@ -68,10 +68,10 @@ def _names(s: Settings) -> tuple[str, str]:
     return digest, " ".join(label)
 
 
-class CellResult(msgspec.Struct, frozen=True):
-    """The result of a cell and how many attempts it took."""
+class JobResult(msgspec.Struct, frozen=True):
+    """The result of a job and how many attempts it took."""
 
-    cell: Cell
+    job: Job
     answer: Answer
     attempts: int = 1
 

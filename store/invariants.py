@@ -1,7 +1,7 @@
-"""The promises that a node makes to clients and to other nodes.
+"""The invariants that must hold when a node takes certain steps, such as acknowledging a write.
 
-A node reports each promise as soon as it makes the promise (`Runtime.promised`). Real nodes ignore these reports. The
-simulator checks each promise at once, because it can see what every node stores.
+A node reports each such step at once (`Runtime.check_invariant`). Real nodes ignore these reports. The
+simulator checks each invariant at once, because it can see what every node stores.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from sunder.store.messages import Request
 from sunder.store.versions import Record
 
 
-class Promise(msgspec.Struct, frozen=True, gc=False):
-    """The base of all promises."""
+class Invariant(msgspec.Struct, frozen=True, gc=False):
+    """The base of all invariants."""
 
 
-class Acknowledged(Promise, frozen=True):
+class Acknowledged(Invariant, frozen=True):
     """A write has succeeded: W home replicas have stored the record, or other nodes have stored hints for them."""
 
     key: bytes
@@ -24,7 +24,7 @@ class Acknowledged(Promise, frozen=True):
     request: Request
 
 
-class Answered(Promise, frozen=True):
+class Answered(Invariant, frozen=True):
     """A read has succeeded. If read repair is blocking, R nodes have stored the result."""
 
     key: bytes
@@ -32,14 +32,14 @@ class Answered(Promise, frozen=True):
     request: Request
 
 
-class Failed(Promise, frozen=True):
+class Failed(Invariant, frozen=True):
     """A request has failed, because the node could not reach enough other nodes."""
 
     key: bytes
     request: Request
 
 
-class HintDeleted(Promise, frozen=True):
+class HintDeleted(Invariant, frozen=True):
     """A hint is no longer needed: its target has stored the record, or the target has left the ring and other nodes
     have the record."""
 
@@ -48,33 +48,33 @@ class HintDeleted(Promise, frozen=True):
     record: bytes
 
 
-class Fetched(Promise, frozen=True):
+class Fetched(Invariant, frozen=True):
     """A node has fetched the token ranges for which it becomes a home replica, with every acknowledged write."""
 
 
-class CopyDeleted(Promise, frozen=True):
+class CopyDeleted(Invariant, frozen=True):
     """A node has deleted a key, because it is no longer a home replica and the home replicas have the data."""
 
     key: bytes
 
 
-class TombstoneRemoved(Promise, frozen=True):
+class TombstoneRemoved(Invariant, frozen=True):
     """A node has removed a tombstone, because no node has the deleted values any more."""
 
     key: bytes
     record: bytes
 
 
-class ClockShortened(Promise, frozen=True):
+class ClockShortened(Invariant, frozen=True):
     """A vector clock has lost old entries, because it was too long. No current value needs these entries."""
 
     key: bytes
     record: Record
 
 
-class DiskChecked(Promise, frozen=True):
+class DiskChecked(Invariant, frozen=True):
     """A node has read its log and repaired all damage."""
 
 
-class Recovered(Promise, frozen=True):
+class Recovered(Invariant, frozen=True):
     """A node has started, and has restored everything that it had stored durably."""

@@ -1,10 +1,10 @@
-"""Checks each promise of the built-in store at the moment when a node makes it.
+"""Checks each invariant of the built-in store at the moment when a node relies on it.
 
 Most checkers judge the end of a run. By then, the store has repaired most damage. The simulator can see what every node
-stores at any time, so it finds the damage before the repair. `Promises` has one method for each promise
-(store/promises.py). The first line of the method says what must be true.
+stores at any time, so it finds the damage before the repair. `Invariants` has one method for each invariant
+(store/invariants.py). The first line of the method says what must be true.
 
-A check changes nothing in the run. If a fault may have destroyed copies a moment ago, the promise is not judged.
+A check changes nothing in the run. If a fault may have destroyed copies a moment ago, the invariant is not judged.
 """
 
 from collections import Counter
@@ -18,7 +18,7 @@ from sunder.harness.worlds.simulator.copies import Copies, homes, missing, paylo
 from sunder.harness.worlds.simulator.horizons import KEYS_MAX, Horizons
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Machine
-from sunder.store import promises, versions
+from sunder.store import invariants, versions
 from sunder.store.node import Node
 from sunder.store.versions import EMPTY, Record, Version
 from sunder.workloads.body import id_of
@@ -35,14 +35,14 @@ SUCCESSES_PER_FAILURE = 5_000
 """The number of successful requests for which one more needless failure is allowed."""
 
 REPORTED_MAX = 10
-"""The maximum number of broken promises of one kind that a history contains."""
+"""The maximum number of broken invariants of one kind that a history contains."""
 
 
 class Broken(msgspec.Struct, frozen=True, kw_only=True):
-    """A promise that was not true when a node made it."""
+    """An invariant that did not hold when a node reported it."""
 
     kind: str
-    """The kind of anomaly (checkers/dynamo/promises.py)."""
+    """The kind of anomaly (checkers/dynamo/invariants.py)."""
     node: str
     key: str | None = None
     ids: tuple[int | str, ...] = ()
@@ -66,8 +66,8 @@ class Written(msgspec.Struct, frozen=True):
     """Whether W home replicas had the write themselves, without hints."""
 
 
-class Promises:
-    """Checks the promises of all nodes in one simulated world."""
+class Invariants:
+    """Checks the invariants of all nodes in one simulated world."""
 
     def __init__(
         self, machines: Mapping[str, Machine], reachability: Reachability, now_ns: Callable[[], int]
@@ -79,7 +79,7 @@ class Promises:
         self._nodes = self._copies.nodes
         self._horizons = Horizons(machines, self._nodes)
         self.report: Callable[[Broken], None] = lambda broken: None
-        """A function that is called for each broken promise."""
+        """A function that is called for each broken invariant."""
         self._reported = Counter[str]()
         self._written: dict[bytes, list[Written]] = {}
         self._deleted_ns: dict[bytes, int] = {}
@@ -91,32 +91,32 @@ class Promises:
         self._needless = 0
         """How many requests failed although they could reach enough nodes."""
 
-    def check(self, name: str, promise: promises.Promise) -> None:
-        """Checks a promise that the node `name` makes now."""
-        match promise:
-            case promises.Acknowledged():
-                self._acknowledged(name, promise)
-            case promises.Answered():
-                self._answered(name, promise)
-            case promises.Failed():
-                self._failed(name, promise)
-            case promises.HintDeleted():
-                self._hint_deleted(name, promise)
-            case promises.Fetched():
+    def check(self, name: str, invariant: invariants.Invariant) -> None:
+        """Checks an invariant that the node `name` reports now."""
+        match invariant:
+            case invariants.Acknowledged():
+                self._acknowledged(name, invariant)
+            case invariants.Answered():
+                self._answered(name, invariant)
+            case invariants.Failed():
+                self._failed(name, invariant)
+            case invariants.HintDeleted():
+                self._hint_deleted(name, invariant)
+            case invariants.Fetched():
                 self._fetched(name)
-            case promises.CopyDeleted():
-                self._copy_deleted(name, promise)
-            case promises.TombstoneRemoved():
-                self._tombstone_removed(name, promise)
-            case promises.ClockShortened():
-                self._clock_shortened(name, promise)
-            case promises.DiskChecked():
+            case invariants.CopyDeleted():
+                self._copy_deleted(name, invariant)
+            case invariants.TombstoneRemoved():
+                self._tombstone_removed(name, invariant)
+            case invariants.ClockShortened():
+                self._clock_shortened(name, invariant)
+            case invariants.DiskChecked():
                 self._disk_checked(name)
-            case promises.Recovered():
+            case invariants.Recovered():
                 self._recovered(name)
                 self._horizons.recovered(name, self._now_ns())
             case _:
-                raise AssertionError(promise)
+                raise AssertionError(invariant)
         # Nodes show their horizon all the time. Check it now, because a timer of its own would change the run.
         if self._horizons.is_due(self._now_ns()):
             self._horizons_shown()
@@ -127,7 +127,7 @@ class Promises:
 
     # Requests
 
-    def _acknowledged(self, name: str, write: promises.Acknowledged) -> None:
+    def _acknowledged(self, name: str, write: invariants.Acknowledged) -> None:
         """At least PW home replicas have the write themselves. At least W have it, or another node keeps a durable hint
         for them.
         """
@@ -160,7 +160,7 @@ class Promises:
             Written(record, w, self._now_ns(), node.ring.state.replaced, node.ring.version, at_home),
         ]
 
-    def _answered(self, name: str, read: promises.Answered) -> None:
+    def _answered(self, name: str, read: invariants.Answered) -> None:
         """If read repair is blocking, R nodes have the result or a newer value."""
         self._succeeded += 1
         node, key, record = self._nodes[name], read.key, read.record
@@ -178,7 +178,7 @@ class Promises:
         if self._now_ns() - deleted_ns >= RECENTLY_NS and not self._excused(name):
             self._broken("unrepaired-read", name, key, record.versions, f"{_only(have)} (R={r})")
 
-    def _failed(self, name: str, failed: promises.Failed) -> None:
+    def _failed(self, name: str, failed: invariants.Failed) -> None:
         """Requests rarely fail if they can reach enough nodes all the time."""
         node, key, query = self._nodes[name], failed.key, failed.request.query
         config, reads = node.config, failed.request.method == "GET"
@@ -209,7 +209,7 @@ class Promises:
 
     # Copies that a node gives up
 
-    def _hint_deleted(self, name: str, hint: promises.HintDeleted) -> None:
+    def _hint_deleted(self, name: str, hint: invariants.HintDeleted) -> None:
         """The hint's target has the value or a newer one, or another hint for the target still exists. If the target is
         no longer a home replica, the same is true for each current home replica instead.
         """
@@ -250,7 +250,7 @@ class Promises:
                 if lost and before and self._lasts(written, node):
                     self._broken("incomplete-move", name, key, lost, "")
 
-    def _copy_deleted(self, name: str, copy: promises.CopyDeleted) -> None:
+    def _copy_deleted(self, name: str, copy: invariants.CopyDeleted) -> None:
         """Each acknowledged write of the key still has W copies on the members. Hints count as copies."""
         node, key = self._nodes[name], copy.key
         self._deleted_ns[key] = self._now_ns()
@@ -261,7 +261,7 @@ class Promises:
             if len(others) < written.w and self._lasts(written, node) and not self._excused(name):
                 self._broken("early-deletion", name, key, values, f"{_only(others)} (W={written.w})")
 
-    def _tombstone_removed(self, name: str, removed: promises.TombstoneRemoved) -> None:
+    def _tombstone_removed(self, name: str, removed: invariants.TombstoneRemoved) -> None:
         """No member has a value that the tombstone had replaced."""
         node, key, tombstone = self._nodes[name], removed.key, versions.decode(removed.record)
         self._horizons.forget(key)
@@ -282,7 +282,7 @@ class Promises:
                 self._broken("early-removal", name, key, old, f"{other} still has it")
                 return
 
-    def _clock_shortened(self, name: str, clock: promises.ClockShortened) -> None:
+    def _clock_shortened(self, name: str, clock: invariants.ClockShortened) -> None:
         """The shortened vector clock still has as many entries as allowed, including those of all current values."""
         record, most = clock.record, self._nodes[name].config.clock_entries_max
         entries = {actor for actor, _, _ in record.clock}
@@ -353,7 +353,7 @@ class Promises:
         return any(ring.dead or (paused and ring.replaced) for ring in rings) or self._destroyed(maker)
 
     def _destroyed(self, maker: str) -> bool:
-        """Whether a fault may have destroyed copies that the node `maker` relied on when it made its promise."""
+        """Whether a fault may have destroyed copies that the node `maker` relied on when it reported the invariant."""
         since_ns = -1 if self._has_resumed(maker) else self._now_ns() - RECENTLY_NS
         return any(machine.damaged_ns > since_ns for machine in self._machines.values())
 

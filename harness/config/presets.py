@@ -1,4 +1,4 @@
-"""Reads the standard combinations of workload, faults and options (combinations.yaml)."""
+"""Reads the standard presets of workload, faults and options (presets.yaml)."""
 
 from pathlib import Path
 from typing import Any
@@ -9,7 +9,7 @@ import yaml
 from sunder.harness.config import yaml_text
 
 
-class Combination(msgspec.Struct, frozen=True):
+class Preset(msgspec.Struct, frozen=True):
     """A named group of settings. `description` says what the group tests.
 
     `settings` are written as in a settings file.
@@ -19,10 +19,10 @@ class Combination(msgspec.Struct, frozen=True):
     settings: dict[str, Any]
 
 
-def _read() -> dict[str, Combination]:
+def _read() -> dict[str, Preset]:
     content = yaml.load(Path(__file__).with_suffix(".yaml").read_text("utf-8"), yaml_text.LOADER)
     defaults = content.pop("defaults")
-    return {name: Combination(own.pop("description"), {**defaults, **own}) for name, own in content.items()}
+    return {name: Preset(own.pop("description"), {**defaults, **own}) for name, own in content.items()}
 
 
-COMBINATIONS = _read()
+PRESETS = _read()
