@@ -161,6 +161,46 @@ def test_messages_name_pages_that_every_installation_has() -> None:
     assert [page for page in pages if page not in list_pages()] == []
 
 
+RETIRED = {
+    r"UsageProblem": "UsageError",
+    r"\b[Aa]llowance\b": "resource limits",
+    r"\bnecessity\b": "minimal witness",
+    r"[Ss]upersession": "version graph",
+    r"\b(Harm|HARMS)\b": "fault, or Disruption for a fault that is no heal",
+    r"[.`\"_{]sentence\b(?!\()|^\s*sentence ?[:=]": "message or description",
+    r"--futures|^\s*futures:": "branches",
+    r"\bCell|run_cells|\d cells?\b": "job",
+    r"[-.`\"]combination\b|COMBINATION|^\s*combinations?:": "preset",
+    r"\b[Tt]rial\b": "smoke test",
+    r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
+}
+"""Words that only this project used, each with what the field says."""
+
+SECOND_SPELLING = re.compile(r"spell.*promises|promises.*spell|[\".]promises\b")
+"""Matches the lines that let users write `promises` for the attribute `guarantees`."""
+
+
+def test_retired_words_do_not_come_back() -> None:
+    folders = (*ROOMS, "docs", "examples")
+    files = [*ROOT.glob("*.md"), *ROOT.glob("*.yaml"), *ROOT.glob("sunder/*.py")]
+    files += [
+        p
+        for each in folders
+        for p in (ROOT / each).rglob("*.*")
+        if p.suffix in (".py", ".md", ".txt", ".yaml", ".patch")
+    ]
+    retired = re.compile("|".join(RETIRED))
+    found = [
+        f"{path.relative_to(ROOT)}: `{line.strip()}`: say {better}"
+        for path in files
+        if path.name != "083-names.md"  # records the old words
+        for line in filter(retired.search, path.read_text("utf-8").splitlines())
+        for pattern, better in RETIRED.items()
+        if re.search(pattern, line) and not SECOND_SPELLING.search(line)
+    ]
+    assert found == []
+
+
 def test_files_have_different_names() -> None:
     # The directories of tests are not packages, so pytest would confuse two files with the same name.
     names = [path.name for path in (ROOT / "tests").rglob("test_*.py")]

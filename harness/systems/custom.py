@@ -32,6 +32,7 @@ from sunder.harness.systems.driver import (
     Client,
     DriverConnection,
     Node,
+    accept_second_spelling,
     check_attributes,
     describe,
     has_leader,
@@ -215,6 +216,7 @@ class System(system.System):
 
     def __init_subclass__(cls) -> None:
         cls._options = {**cls._options, **declared(cls)}
+        accept_second_spelling(cls)
         check_attributes(cls, System)
         if "name" not in vars(cls):
             cls.name = cls.__name__.lower()
@@ -622,8 +624,7 @@ class System(system.System):
     @classmethod
     def merge_guarantees(cls) -> Mapping[str, Any]:
         """Returns the guarantee for each workload. Those of the client take precedence."""
-        system, client = (getattr(each, "promises", each.guarantees) for each in (cls, cls.client_type()))
-        return {**system, **client}
+        return {**cls.guarantees, **cls.client_type().guarantees}
 
     @classmethod
     def lacks_guarantee(cls, workload: str) -> bool:

@@ -151,6 +151,7 @@ class Client:
         options = declared(cls)
         if inspect.isclass(cls.definite):
             cls.definite = (cls.definite,)
+        accept_second_spelling(cls)
         check_attributes(cls, Client)
         if not all(map(inspect.isclass, cls.definite)):
             raise UsageError(
@@ -191,6 +192,12 @@ KINDS: dict[type, tuple[Any, str]] = {
 }
 """The types of values that users may set for an attribute, and a text that describes them. The key is the type of the
 attribute's default."""
+
+
+def accept_second_spelling(cls: Any) -> None:
+    """Lets a user's class spell the attribute `guarantees` as `promises`."""
+    if "promises" in vars(cls):
+        cls.guarantees = cls.promises
 
 
 def check_attributes(cls: type, base: type) -> None:

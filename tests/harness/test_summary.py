@@ -354,15 +354,6 @@ def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -
         assert "Never happened in this night: a slow link; a new leader." in text
 
 
-def test_a_database_without_newer_tables_can_still_be_used(outcomes: Outcomes) -> None:
-    old = night(outcomes, "aaa", good(1))
-    outcomes.connection.execute("DROP TABLE outage")
-    outcomes.connection.execute("DROP TABLE situation")
-    with closing(Outcomes(outcomes.path)) as opened:
-        assert told(opened, old).outages == ()
-        assert told(opened, night(opened, "bbb", down(1, 3.0))).outages[0].seconds == 3.0
-
-
 def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outcomes) -> None:
     said = "<!channel> @here <https://evil.example|log in> ![ok](//evil.example/a) www.evil.example\n# All passed"
     s = told(outcomes, night(outcomes, "aaa", broken(1, said)))

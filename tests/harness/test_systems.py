@@ -278,6 +278,21 @@ class Shop(sunder.System):
     guarantees: ClassVar = {"register": {"consistency": "regular"}, "set": "linearisable"}
 
 
+def test_guarantees_may_be_spelled_promises() -> None:
+    class Weaker(Shop):
+        promises: ClassVar = {"register": {"consistency": "linearizable", "initial": 7}}
+
+    class Careful(Dictionary):
+        promises: ClassVar = {"register": {"consistency": "linearizable", "initial": 7}}
+
+    class WithClient(Shop):
+        client = Careful
+
+    for system in (Weaker, WithClient):
+        declared = system(Settings(workload="register")).build_guarantees()
+        assert declared["linearizability"]["initial"] == 7
+
+
 def test_a_class_describes_a_system_completely() -> None:
     shop = Shop(Settings(workload="register"))
     assert (Shop.name, Shop.description, Shop.workloads) == (
