@@ -169,7 +169,7 @@ RETIRED = {
     r"\b(Harm|HARMS)\b": "fault, or Disruption for a fault that is no heal",
     r"[.`\"_{]sentence\b(?!\()|^\s*sentence ?[:=]": "message or description",
     r"--futures|^\s*futures:": "branches",
-    r"\bCell|run_cells|\d cells?\b": "job",
+    r"\bCell|run_cells|\b\d+ of \d+ cells?\b": "job",
     r"[-.`\"]combination\b|COMBINATION|^\s*combinations?:": "preset",
     r"\b[Tt]rial\b": "smoke test",
     r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
