@@ -13,7 +13,7 @@ import sunder
 from sunder.checkers.registry import CHECKERS, MODULES
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
-from sunder.harness.config.combinations import COMBINATIONS
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.nemeses.fault import FAMILIES
@@ -39,7 +39,7 @@ def in_docs(page: str, names: list[str]) -> list[str]:
         ("workloads.md", list(WORKLOADS)),
         ("faults.md", list(FAMILIES)),
         ("mutants.md", list(MUTANTS)),
-        ("standard.md", list(COMBINATIONS)),
+        ("presets.md", list(PRESETS)),
         ("systems.md", list(SYSTEMS)),
         ("commands.md", [f"sunder {name}" for name in COMMANDS]),
         ("api.md", [f"sunder.{name}" for names in sunder.PUBLIC.values() for name in names]),
@@ -159,6 +159,46 @@ def test_messages_name_pages_that_every_installation_has() -> None:
     pages = {page for text in texts for page in re.findall(r"`sunder docs ([^`]+)`", text)}
     assert pages
     assert [page for page in pages if page not in list_pages()] == []
+
+
+RETIRED = {
+    r"UsageProblem": "UsageError",
+    r"\b[Aa]llowance\b": "resource limits",
+    r"\bnecessity\b": "minimal witness",
+    r"[Ss]upersession": "version graph",
+    r"\b(Harm|HARMS)\b": "fault, or Disruption for a fault that is no heal",
+    r"[.`\"_{]sentence\b(?!\()|^\s*sentence ?[:=]": "message or description",
+    r"--futures|^\s*futures:": "branches",
+    r"\bCell|run_cells|\b\d+ of \d+ cells?\b": "job",
+    r"[-.`\"]combination\b|COMBINATION|^\s*combinations?:": "preset",
+    r"\b[Tt]rial\b": "smoke test",
+    r"(?<![A-Za-z])([Pp]romise|PROMISE)": "guarantee, or invariant for what holds inside the store",
+}
+"""Words that only this project used, each with what the field says."""
+
+SECOND_SPELLING = re.compile(r"spell.*promises|promises.*spell|[\".]promises\b")
+"""Matches the lines that let users write `promises` for the attribute `guarantees`."""
+
+
+def test_retired_words_do_not_come_back() -> None:
+    folders = (*ROOMS, "docs", "examples")
+    files = [*ROOT.glob("*.md"), *ROOT.glob("*.yaml"), *ROOT.glob("sunder/*.py")]
+    files += [
+        p
+        for each in folders
+        for p in (ROOT / each).rglob("*.*")
+        if p.suffix in (".py", ".md", ".txt", ".yaml", ".patch")
+    ]
+    retired = re.compile("|".join(RETIRED))
+    found = [
+        f"{path.relative_to(ROOT)}: `{line.strip()}`: say {better}"
+        for path in files
+        if path.name != "083-names.md"  # records the old words
+        for line in filter(retired.search, path.read_text("utf-8").splitlines())
+        for pattern, better in RETIRED.items()
+        if re.search(pattern, line) and not SECOND_SPELLING.search(line)
+    ]
+    assert found == []
 
 
 def test_files_have_different_names() -> None:

@@ -47,7 +47,7 @@ NIL_UNCLEAR = (
 
 
 COUNTER_UNCLEAR = (
-    "some reads of the counter are wrong, but Maelstrom's counters promise only their final reads; add `--model counter` "
+    "some reads of the counter are wrong, but Maelstrom's counters guarantee only their final reads; add `--model counter` "
     "if every read must be right, or `--model pn-counter` if only the final reads must"
 )
 
@@ -182,9 +182,9 @@ def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataT
 
 
 def _guessed(chosen: DataType, events: Events) -> DataType:
-    """Weakens the guarantee of a guessed model, because the operations do not show what the database promises.
+    """Weakens the guarantee of a guessed model, because the operations do not show what the database guarantees.
 
-    Counters become `eventual`, because many counters promise no order of their reads. A bank without transfers becomes
+    Counters become `eventual`, because many counters guarantee no order of their reads. A bank without transfers becomes
     `eventual` too, because the transfers may be missing from the history.
     """
     weaker = {"counter": "eventual", "bank": "ordered-sequential"}
