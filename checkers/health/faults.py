@@ -440,8 +440,8 @@ def _may_start(op: Operation, node: str) -> bool:
 def _first_without(history: History, fault: Operation, sign: _Sign) -> _Look | None:
     """Returns the observation from which on a sign of a fault was gone.
 
-    One observation is not enough if the next one shows the sign again, or if a node has just restarted, because sunder
-    needs a moment to inject the fault into a new process or container.
+    One observation is not enough if the next one shows the sign again, because sunder needs a moment to inject
+    the fault into a new process or container.
     """
     last = sign.end.end if sign.end else len(history)
     looks = [
@@ -579,7 +579,7 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
         case "reset-clocks" if any(not state.clocks for state in later):
             return ""
         case "settle-ring" if guaranteed(history, "convergence").get("one_ring"):
-            return ""  # the store has promised to settle its ring, so `convergence` judges this
+            return ""  # the store has guaranteed to settle its ring, so `convergence` judges this
         case "settle-ring":
             why = seen.get("refused") or seen.get("failed") or "no reason is known"
             return f"a change of the members was never completed: {why}"

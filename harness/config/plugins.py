@@ -33,6 +33,16 @@ from sunder.harness.config import modelled
 from sunder.harness.core.client import Client
 from sunder.harness.config.registry import SYSTEMS
 from sunder.history.formats import models as formats
+from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.config.settings import Settings
+from sunder.harness.config import own_files
+from sunder.harness.core.plan import node_names
+from sunder.harness.core import database as custom
+from sunder.harness.core.cluster import custom_faults as faults
+from sunder.harness.config import modelled
+from sunder.harness.core.client import Client
+from sunder.harness.config.registry import SYSTEMS
+from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.nemeses.fault import FAMILIES
 from sunder.nemeses.nemesis import NEMESES
 from sunder.workloads import WORKLOADS
@@ -92,7 +102,15 @@ KINDS = (
         "system",
         "SYSTEMS",
         SYSTEMS,
-        ("description", "packages", "workloads", "excluded_faults", "program", "guarantees", "connection"),
+        (
+            "description",
+            "packages",
+            "workloads",
+            "excluded_faults",
+            "program",
+            "build_guarantees",
+            "connection",
+        ),
         ("workloads", WORKLOADS, "add methods such as `read` and `write` to its client"),
         classes=True,
     ),
@@ -123,10 +141,10 @@ def add(module: ModuleType) -> None:
 
 def add_model(name: str, model: Model, source: str) -> None:
     """Adds a user's model under this name. Raises UsageError if sunder has another model with this name."""
-    if (name in formats.MODELS or name in WORKLOADS) and name not in MODELS:
+    if (name in DATA_TYPES or name in WORKLOADS) and name not in MODELS:
         raise UsageError(f"{source}: the model {name!r} exists already: choose another name")
     MODELS[name] = model
-    formats.MODELS[name] = formats.users(name)
+    DATA_TYPES[name] = describe_users_model(name)
 
 
 def _things(module: ModuleType, kind: Kind) -> Iterable[Any]:

@@ -1,4 +1,4 @@
-"""What a user's database promises, in the form that checkers judge."""
+"""What a user's database guarantees, in the form that checkers judge."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import msgspec
 
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
+    GUARANTEE_TYPES,
     HAVE_CONSISTENCY,
     SESSION_KINDS,
-    TERMS,
     CrashGuarantee,
     ExpectedExit,
 )
@@ -31,8 +31,8 @@ from sunder.workloads.several import Several
 if TYPE_CHECKING:
     from sunder.harness.core.database import Database
 
-PROMISED = {"register": "linearizability", "set": "set_full"}
-"""The checker that judges the database's promise, for each workload where this is not the first checker."""
+CHECKER_OF = {"register": "linearizability", "set": "set_full"}
+"""The checker that judges the database's guarantee, for each workload where this is not the first checker."""
 
 REGISTERS = ("register", "cas-register")
 
@@ -43,7 +43,7 @@ ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "lineariza
 """The levels of registers that always hold a single value."""
 
 REGISTER_LEVELS = ("no-lost-writes", "converges", "eventual", *SESSION_KINDS, "session", *ONE_VALUE)
-"""What a register can promise (docs/guides/your-database.md)."""
+"""What a register can guarantee (docs/guides/your-database.md)."""
 
 SYNONYMS = {
     "convergence": "converges",
@@ -90,7 +90,7 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
         expected=tuple(each for each in database.expected_exits if each.fault in families),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
-    return {"logs": True, "crashes": msgspec.to_builtins(terms) or True}
+    return {"logs": True, "crashes": msgspec.to_builtins(parameters) or True}
 
 
 def problem_of_exits(database: Database) -> str:
@@ -133,7 +133,7 @@ def _convergence(database: Database, workload: Workload, *, promised: bool, seco
     if not compares_replicas(database, workload):
         return {}
     limit = {"seconds_max": seconds_max} if seconds_max else {}
-    return {"convergence": {"after": "replication", **limit} if promised or limit else False}
+    return {"convergence": {"after": "replication", **limit} if guaranteed or limit else False}
 
 
 def _register(database: Database, workload: Workload) -> dict[str, Any]:
@@ -146,7 +146,7 @@ def _register(database: Database, workload: Workload) -> dict[str, Any]:
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
-            "promise `eventual`, and perhaps `session`"
+            "guarantee `eventual`, and perhaps `session`"
         )
     converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
     found = _convergence(database, workload, promised=converges, seconds_max=seconds_max)
@@ -167,16 +167,16 @@ def _register(database: Database, workload: Workload) -> dict[str, Any]:
     return found
 
 
-def register_levels(promise: Any) -> tuple[set[str], float | None]:
-    """Returns the levels in the promise of a register, and its limit for the convergence time in seconds.
+def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
+    """Returns the levels in the guarantee of a register, and its limit for the convergence time in seconds.
 
-    Raises ValueError if the promise is not valid.
+    Raises ValueError if the guarantee is not valid.
 
     >>> levels, seconds = register_levels("No lost writes, converges within 10 s")
     >>> sorted(levels), seconds
     (['converges', 'no-lost-writes'], 10.0)
     """
-    parts = cast("list[Any]", promise) if isinstance(promise, list | tuple | set) else [promise]
+    parts = cast("list[Any]", guarantee) if isinstance(guarantee, list | tuple | set) else [guarantee]
     levels, seconds_max = set[str](), None
     for part in re.split(r",(?: *and\b)?|\band\b", ",".join(map(str, parts)).lower()):
         words, limited, time = part.partition("within")
@@ -205,25 +205,27 @@ def _terms(database: Database, workload: Workload, checker: str) -> Any:
     named: dict[str, Any] = {"linearizable": True, "fifo": {"order": "fifo"}}
     if checker in HAVE_CONSISTENCY:
         named |= {level: {"consistency": level} for level in CONSISTENCY_LEVELS}
-    terms = named.get(given, given) if isinstance(given, str) else given
+    parameters = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
     if database.lacks_guarantee(workload.name):
         level = (
             f'add `promises = {{"{workload.name}": LEVEL}}` to a class derived from sunder.Database'
         )
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
-    if terms is False:
+    if parameters is False:
         raise ValueError(
             f'False would judge nothing; to leave it out, add `waived = {{"{checker}": REASON}}`'
         )
-    if isinstance(terms, dict) and isinstance(usual, str):
-        # Other terms must not weaken the usual level.
-        own: dict[str, Any] = {"consistency": usual} | cast("dict[str, Any]", terms)
+    if isinstance(parameters, dict) and isinstance(usual, str):
+        # Other parameters must not weaken the usual level.
+        own: dict[str, Any] = {"consistency": usual} | cast("dict[str, Any]", parameters)
         # Before an eventual counter has converged, any read may miss acknowledged additions.
-        terms = {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
+        parameters = (
+            {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
+        )
     try:
-        return msgspec.to_builtins(msgspec.convert(terms, TERMS[checker]))
+        return msgspec.to_builtins(msgspec.convert(parameters, GUARANTEE_TYPES[checker]))
     except msgspec.ValidationError:
         raise ValueError(
-            f"{given!r} is unknown; use {', '.join(levels)}, or the terms of the checker {checker} (see `sunder docs checkers`)"
+            f"{given!r} is unknown; use {', '.join(levels)}, or the parameters of the checker {checker} (see `sunder docs checkers`)"
         ) from None

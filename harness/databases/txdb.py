@@ -40,12 +40,12 @@ NEEDS: dict[str, tuple[str, ...]] = {
     "lock": ("snapshot", "repeatable-read", "serializable", "strict-serializable"),
     "write_skew": ("repeatable-read", "serializable", "strict-serializable"),
 }
-"""The isolation levels at which txdb promises what each checker tests."""
+"""The isolation levels at which txdb guarantees what each checker tests."""
 
 
 class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
     isolation: Annotated[Isolation, Help("how txdb isolates its transactions")] = "strict-serializable"
-    promised_isolation: Annotated[
+    guaranteed_isolation: Annotated[
         Literal["same", Isolation],
         Help("isolation level that the checkers judge; `same` means the value of `isolation`"),
     ] = "same"

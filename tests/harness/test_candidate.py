@@ -13,7 +13,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.schedule import Schedule
 
-SHORT = {"combination": "register", "time": "2s", "seed": 3}
+SHORT = {"preset": "register", "time": "2s", "seed": 3}
 
 
 def clients_of(outcome: Outcome) -> list[tuple[object, ...]]:

@@ -14,6 +14,10 @@ from sunder.harness.campaign.cells import Cell
 from sunder.harness.campaign.pool import run_cells
 from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.core import runner
+from sunder.harness.config.configuration import resolve
 
 STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "examples").glob("*.yaml")}
 LONG = {"second-failure"}
@@ -41,8 +45,8 @@ def test_every_story_is_valid(name: str) -> None:
     ],
 )
 def test_a_planted_bug_fails_its_story(name: str, mutant: str, checker: str) -> None:
-    cells = [Cell(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
-    with closing(run_cells(cells, 1)) as results:
+    jobs = [Job(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
+    with closing(run_jobs(jobs, 1)) as results:
         (result,) = results
     assert result.verdict is Valid.INVALID, result.answer.error
     assert any(f.startswith(f"{checker}/") for f in result.answer.fingerprints), result.answer.fingerprints
