@@ -85,15 +85,16 @@ ended by HealPartition.
 ResetConnections is an exception: it breaks connections only once, and does not end earlier faults.
 """
 
-Fault = Disruption | Heal | Snapshot | Quiesce
+Action = Disruption | Heal | Snapshot | Quiesce
+"""Anything that the nemesis can do."""
 
 
-def is_instant(fault: Fault) -> bool:
+def is_instant(fault: Action) -> bool:
     """Whether the fault lasts only a moment, so that it needs no heal."""
     return isinstance(fault, ResetConnections | KillClients) or (isinstance(fault, Custom) and fault.instant)
 
 
-def takes_nodes(fault: Fault) -> bool:
+def takes_nodes(fault: Action) -> bool:
     """Whether the fault stops, pauses or disturbs the processes of nodes, or changes the members of the cluster."""
     family = FAMILY.get(fault.family) if isinstance(fault, Disruption) else None
     return family is not None and family.affects in ("processes", "members")
@@ -129,12 +130,12 @@ FAMILIES = tuple(FAMILY)
 """The built-in families. `FAMILY` also contains the families that users define."""
 
 
-def tag_of(fault: Fault | type[Fault]) -> str:
+def tag_of(fault: Action | type[Action]) -> str:
     """The fault's name in histories and schedules, such as `heal-partition`."""
     return str(fault.__struct_config__.tag)
 
 
-FAULTS: dict[str, type[Fault]] = {tag_of(each): each for each in get_args(Fault)}
+FAULTS: dict[str, type[Action]] = {tag_of(each): each for each in get_args(Action)}
 """The class of each fault, by its name in histories and schedules."""
 
 FAMILY_OF = {tag: "custom" if each in (Custom, EndCustom) else each.family for tag, each in FAULTS.items()}

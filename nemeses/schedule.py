@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, said
 from sunder.history.op import NEMESIS
-from sunder.nemeses.fault import Disruption, Fault, Heal, Restart, tag_of, takes_nodes, undo
+from sunder.nemeses.fault import Action, Disruption, Heal, Restart, tag_of, takes_nodes, undo
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolved
 
 FORMAT = "sunder-schedule"
@@ -63,7 +63,7 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """
 
     time: Moment
-    fault: Fault
+    fault: Action
     order: int = 0
     after: tuple[int, ...] = ()
     aim: str = ""
@@ -131,7 +131,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             faults = [
                 TimedFault(
                     op.time,
-                    msgspec.convert(op.value, Fault),
+                    msgspec.convert(op.value, Action),
                     op.index,
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
@@ -185,7 +185,7 @@ def aimed_at_leader(schedule: Schedule) -> Schedule:
     return msgspec.structs.replace(schedule, faults=tuple(faults))
 
 
-def _center(fault: Fault) -> set[str]:
+def _center(fault: Action) -> set[str]:
     """Returns the nodes that a fault hits. If it cuts or slows links, these are the nodes that all links have in common."""
     links = [link for name in LINKS for link in getattr(fault, name, ())]
     return set[str].intersection(*map(set, links)) if links else {*nodes_in(fault)}

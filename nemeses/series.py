@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from sunder.nemeses.draw import Draw, between, shuffled
-from sunder.nemeses.fault import Fault
+from sunder.nemeses.fault import Action
 from sunder.nemeses.process import Kill, Restart, Stop, some
 from sunder.nemeses.schedule import TimedFault
 
@@ -26,7 +26,7 @@ def rolling_restart(
     >>> [(s.time, type(s.fault).__name__, s.fault.nodes) for s in rolling_restart(("a", "b"), 3, 1)]
     [(0, 'Stop', ('a',)), (3, 'Restart', ('a',)), (4, 'Stop', ('b',)), (7, 'Restart', ('b',))]
     """
-    pairs: list[tuple[Fault, Fault]] = []
+    pairs: list[tuple[Action, Action]] = []
     for node in nodes:
         pairs.append((Stop((node,)), Restart((node,), upgraded, version)))
         pairs += [(Kill((node,)), Restart((node,)))] if kills else []
@@ -42,7 +42,7 @@ def crash_loop(nodes: tuple[str, ...], times: int, down_ns: int, up_ns: int) -> 
     return _in_turn([(Kill(nodes), Restart(nodes))] * times, down_ns, up_ns)
 
 
-def _in_turn(pairs: Sequence[tuple[Fault, Fault]], down_ns: int, up_ns: int) -> list[TimedFault]:
+def _in_turn(pairs: Sequence[tuple[Action, Action]], down_ns: int, up_ns: int) -> list[TimedFault]:
     """Injects and heals one fault after another. Each fault lasts `down_ns`. The pauses last `up_ns`."""
     series: list[TimedFault] = []
     for turn, (disruption, heal) in enumerate(pairs):

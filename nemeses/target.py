@@ -11,12 +11,12 @@ from typing import Any, TypeVar
 import msgspec
 
 from sunder.nemeses.base import Link
-from sunder.nemeses.fault import Fault
+from sunder.nemeses.fault import Action
 
 LINKS = ("blocked", "links")
 """The names of the fault fields that list network links."""
 
-AnyFault = TypeVar("AnyFault", bound=Fault)
+AnyFault = TypeVar("AnyFault", bound=Action)
 
 LEADER = "leader"
 LAST = "last to answer"

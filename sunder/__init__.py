@@ -1,8 +1,12 @@
 """Test distributed databases under faults: run a test, judge a history, read the verdict.
 
     import sunder
+    from sunder.databases import Dynamo
+    from sunder.nemeses import KILL, PARTITION
+    from sunder.workloads import REGISTER
 
-    result = sunder.run(workload="register", nemesis="partition,kill", time="10s", seed=1)
+    test = sunder.Test(database=Dynamo(w=3), world=sunder.Simulator(nodes=5), workload=REGISTER, faults=[KILL, PARTITION])
+    result = sunder.run(test)
     print(result.verdict)                       # valid, invalid, unknown or harness-error
     result = sunder.check("history.edn")        # a saved history, a list of operations, or a data frame
     for anomaly in result.anomalies:
@@ -27,22 +31,35 @@ if TYPE_CHECKING:
     from sunder.checkers.verdict import Valid as Valid
     from sunder.checkers.verdict import Verdict as Verdict
     from sunder.checkers.verdict import conclude as conclude
-    from sunder.harness.common.options import option as option
     from sunder.harness.common.errors import UsageError as UsageError
-    from sunder.workloads.connection import Siblings as Siblings
-    from sunder.harness.core.cluster.cluster import Cluster as Cluster
-    from sunder.harness.core.database import System as System
+    from sunder.harness.common.options import option as option
+    from sunder.harness.config.fault_schedule import FaultScript as FaultScript
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
-    from sunder.harness.core.fault import Fault as Fault
+    from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
+    from sunder.harness.core.database import Database as Database
+    from sunder.harness.core.database import System as System
+    from sunder.harness.core.fault import Fault as Fault
+    from sunder.harness.core.inspector import Inspector as Inspector
     from sunder.harness.core.properties import always as always
     from sunder.harness.core.properties import sometimes as sometimes
+    from sunder.harness.core.test import Test as Test
+    from sunder.harness.core.world import World as World
+    from sunder.harness.worlds.containers.world import Docker as Docker
+    from sunder.harness.worlds.hosts.world import Ssh as Ssh
+    from sunder.harness.worlds.kubernetes.world import Kubernetes as Kubernetes
+    from sunder.harness.worlds.real import RealWorld as RealWorld
+    from sunder.harness.worlds.simulator.world import Simulated as Simulated
+    from sunder.harness.worlds.simulator.world import Simulator as Simulator
+    from sunder.harness.worlds.vm.world import Emulator as Emulator
     from sunder.history.generator import Generator as Generator
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op
-    from sunder.nemeses.nemesis import Nemesis as Nemesis
     from sunder.result import Result as Result
+    from sunder.workloads.connection import Definite as Definite
+    from sunder.workloads.connection import Indefinite as Indefinite
+    from sunder.workloads.connection import Siblings as Siblings
     from sunder.workloads.workload import Workload as Workload
 
 # In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
@@ -60,33 +77,42 @@ PUBLIC = {
     "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
-    "harness.config.options": ("option",),
-    "harness.config.settings": ("UsageError",),
-    "harness.systems.answers": ("Siblings",),
-    "harness.systems.cluster": ("Cluster",),
-    "harness.systems.custom": ("System",),
-    "harness.systems.driver": ("Client", "Node"),
-    "harness.systems.load": ("Now",),
-    "harness.systems.faults": ("Fault",),
-    "harness.systems.properties": ("always", "sometimes"),
+    "harness.common.errors": ("UsageError",),
+    "harness.common.options": ("option",),
+    "harness.config.fault_schedule": ("FaultScript",),
+    "harness.core.client": ("Client", "Node"),
+    "harness.core.cluster.cluster": ("Cluster",),
+    "harness.core.cluster.own_load": ("Now",),
+    "harness.core.database": ("Database", "System"),
+    "harness.core.fault": ("Fault",),
+    "harness.core.inspector": ("Inspector",),
+    "harness.core.properties": ("always", "sometimes"),
+    "harness.core.test": ("Test",),
+    "harness.core.world": ("World",),
+    "harness.worlds.containers.world": ("Docker",),
+    "harness.worlds.hosts.world": ("Ssh",),
+    "harness.worlds.kubernetes.world": ("Kubernetes",),
+    "harness.worlds.real": ("RealWorld",),
+    "harness.worlds.simulator.world": ("Simulated", "Simulator"),
+    "harness.worlds.vm.world": ("Emulator",),
     "history.generator": ("Generator",),
     "history.history": ("History",),
     "history.op": ("Op",),
-    "nemeses.nemesis": ("Nemesis",),
     "result": ("Result",),
+    "workloads.connection": ("Definite", "Indefinite", "Siblings"),
     "workloads.workload": ("Workload",),
 }
 """The public names of each module."""
 
 
-def run(**options: Any) -> Result:
-    """Runs one test and judges it. Writes no files.
+def run(test: Test | None = None, /, **options: Any) -> Result:
+    """Runs a test and judges it. Writes no files.
 
-    Takes the options of `sunder run`, with underscores instead of hyphens: `time="10s"`, `nemesis="partition,kill"`,
-    `world="docker"`, `seed=1`. Options of the database are passed as a dict: `options={"n": 5}`. You can also pass your own
-    objects and classes as `workload`, `nemesis`, `system`, `client` and `checkers`.
+    Instead of a `sunder.Test`, you can pass the options of `sunder run`, with underscores instead of hyphens: `time="10s"`,
+    `nemesis="partition,kill"`, `world="docker"`, `options={"n": 5}`. There, your own classes may stand for their names,
+    as in `client=MyClient`.
     """
-    return _result().run(options)
+    return _result().run(test, options)
 
 
 def replay(source: str | Path | Mapping[str, Any], **options: Any) -> Result:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.obligations import Obligation
-from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
-from sunder.harness.common.errors import PLUGGABLE, UsageError
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.common.errors import PLUGGABLE, UsageError
+from sunder.harness.config.installed_plugins import load_plugins
 from sunder.harness.judging.histories import (
     check_file,
     check_history,
@@ -21,14 +20,12 @@ from sunder.harness.judging.histories import (
     read_operations,
     recorded_by_sunder,
 )
-from sunder.harness.config.installed_plugins import load_plugins
-from sunder.history.formats import models as formats
-from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.history.history import History
 
 if TYPE_CHECKING:
     from sunder.harness.core.outcome import Outcome
+    from sunder.harness.core.test import Test
 else:
     Outcome = Any  # `help(sunder.Result)` evaluates the annotations
 
@@ -78,44 +75,51 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
         return f"<Result {self.verdict}: {self.message}>"
 
 
-def run(options: Mapping[str, Any]) -> Result:
+def run(test: Test | None, options: Mapping[str, Any]) -> Result:
+    from sunder.harness.config import configuration, plugins
+    from sunder.harness.config.build import build_test, label
     from sunder.harness.core import runner
-    from sunder.harness.config.configuration import resolve
 
-    settings = resolve(_registered(options))
-    if settings.mutant is not None:
-        raise UsageError(
-            f"a planted bug needs a separate process: use `sunder run --mutant {settings.mutant}`"
-        )
-    return _of(runner.run(settings))
+    if test is None:
+        settings = configuration.resolve(_by_name(options))
+        if settings.mutant is not None:
+            raise UsageError(
+                f"a planted bug needs a separate process: use `sunder run --mutant {settings.mutant}`"
+            )
+        return _of(runner.run(build_test(settings)))
+    if options:
+        raise UsageError(f"a test has all its options: set {', '.join(options)} in the sunder.Test instead")
+    load_plugins()
+    plugins.register_test(test)
+    configuration.check_test(test)
+    return _of(runner.run(label(test)))
 
 
 def replay(source: str | Path | Mapping[str, Any], options: Mapping[str, Any]) -> Result:
+    from sunder.harness.config.build import run_settings
     from sunder.harness.reproduce import inputs
-    from sunder.harness.core import runner
 
-    own = _registered(options)
+    own = _by_name(options)
     saved = inputs.of_schedule(source) if isinstance(source, Mapping) else inputs.read(Path(source))
     settings = inputs.settings_in(saved, own.get("world", saved.settings.world), own)
-    return _of(runner.run(settings, saved.schedule))
+    return _of(run_settings(settings, saved.schedule))
 
 
-def _registered(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Registers the caller's own workloads, nemeses, systems and checkers.
-
-    Returns the options, with names instead of these objects.
-    """
+def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Registers the caller's own classes. Returns the options, with names instead of these classes."""
     from sunder.harness.config import plugins
-    from sunder.harness.core import database as custom
+    from sunder.harness.config.registry import database_of
+
+    def name(given: Any) -> Any:
+        if isinstance(given, list | tuple):
+            return tuple(map(name, cast("Sequence[Any]", given)))
+        return given if isinstance(given, str) else plugins.register(given, replaces=True)
 
     load_plugins()
     given = dict(options)
     if (client := given.pop("client", None)) is not None:
-        given["system"] = plugins.system_in(client) if isinstance(client, str) else custom.system_of(client)
-    return {
-        **given,
-        **{name: plugins.names(name, given[name]) for name in PLUGGABLE.values() if name in given},
-    }
+        given["system"] = plugins.system_in(client) if isinstance(client, str) else database_of(client)
+    return {**given, **{key: name(given[key]) for key in PLUGGABLE.values() if key in given}}
 
 
 def _of(outcome: Outcome) -> Result:
@@ -143,9 +147,7 @@ def check(
     if isinstance(model, Model):
         MODELS[OWN_MODEL], DATA_TYPES[OWN_MODEL] = model, describe_users_model(OWN_MODEL)
         model = OWN_MODEL
-    names = [
-        each if isinstance(each, str) else _registered({"checkers": each})["checkers"] for each in checkers
-    ]
+    names = [each if isinstance(each, str) else _by_name({"checkers": each})["checkers"] for each in checkers]
     options = parse_options(
         model=model or None, isolation=isolation or None, nil_reads=nil_reads or None, operations=operations
     )

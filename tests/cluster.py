@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from sunder.harness.core.transport import Refused
-from sunder.harness.core.world import World
-from sunder.nemeses.fault import Evidence, Fault
+from sunder.harness.core.world import RunningWorld
+from sunder.nemeses.fault import Action, Evidence
 
 SECOND = 1_000_000_000
 
@@ -35,7 +35,7 @@ class Reply(msgspec.Struct):
 class Cluster:
     """The nodes of a world that has been started."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: RunningWorld) -> None:
         self.world = world
         self.verified: set[str] = set()
         """The names of the faults and heals whose effect was verified."""
@@ -45,7 +45,7 @@ class Cluster:
         """Records which faults have an effect."""
         inject = self.world.inject
 
-        async def noted(fault: Fault) -> Evidence:
+        async def noted(fault: Action) -> Evidence:
             return self.note(fault, await inject(fault))
 
         self.world.inject = noted
@@ -54,7 +54,7 @@ class Cluster:
         finally:
             self.world.inject = inject
 
-    def note(self, fault: Fault, evidence: Evidence) -> Evidence:
+    def note(self, fault: Action, evidence: Evidence) -> Evidence:
         if evidence.verified:
             self.verified.add(msgspec.to_builtins(fault)["fault"])
         return evidence

@@ -114,7 +114,7 @@ class Client(sunder.Client):
         return int(answer)
 
 
-class Tiny(sunder.System):
+class Tiny(sunder.Database):
     """Three nodes that each have their own register."""
 
     client = Client

@@ -13,12 +13,12 @@ import results_schema as schema
 from markdown_table import table
 
 from sunder.harness.cli.main import commands
+from sunder.harness.config.configuration import resolve, written
 from sunder.harness.config.presets import PRESETS
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.config.configuration import resolve, written
-from sunder.harness.databases.dynamo import rare_branches
-from sunder.harness.config.registry import SYSTEMS
 
 PAGES = (
     "reference/commands.md",
@@ -45,7 +45,7 @@ def options(command: click.Command) -> str:
 
 def settings(system: str) -> str:
     """Returns a Markdown table of a system's own options. Leaves out the internal constants of the built-in store."""
-    rows = [(f"`{o.key}`", o.metavar or "true|false", o.help) for o in SYSTEMS[system].options().values()]
+    rows = [(f"`{o.key}`", o.metavar or "true|false", o.help) for o in DATABASES[system].options().values()]
     return table(("option", "value", "meaning"), [row for row in rows if row[2]])
 
 

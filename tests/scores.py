@@ -18,10 +18,10 @@ import msgspec
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import default_workers, run_jobs
+from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import Mutant, top
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import wording
-from sunder.harness.config.configuration import resolve
 
 SEEDS_MAX = 50
 

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from cluster import Cluster
 
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import messages
 from sunder.store.config import Config
 from sunder.store.messages import Message

@@ -14,8 +14,8 @@ from sunder.checkers.registry import CHECKERS, MODULES
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
 from sunder.harness.config.presets import PRESETS
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.config.registry import SYSTEMS
 from sunder.nemeses.fault import FAMILIES
 from sunder.workloads import FILES, WORKLOADS
 
@@ -40,7 +40,7 @@ def in_docs(page: str, names: list[str]) -> list[str]:
         ("faults.md", list(FAMILIES)),
         ("mutants.md", list(MUTANTS)),
         ("presets.md", list(PRESETS)),
-        ("systems.md", list(SYSTEMS)),
+        ("systems.md", list(DATABASES)),
         ("commands.md", [f"sunder {name}" for name in COMMANDS]),
         ("api.md", [f"sunder.{name}" for names in sunder.PUBLIC.values() for name in names]),
     ],
@@ -101,7 +101,7 @@ def test_every_file_is_imported() -> None:
     text = "\n".join(path.read_text() for path in [*files, ROOT / "pyproject.toml"])
     used = set(re.findall(r"sunder(?:\.\w+)+", text))
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
-    used |= {f"sunder.harness.databases.{name}" for name in SYSTEMS}  # likewise
+    used |= {f"sunder.harness.databases.{name}" for name in DATABASES}  # likewise
     used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
     used |= {f"sunder.workloads.{name}" for name in FILES.split()}  # loaded by name
     used |= {

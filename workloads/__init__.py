@@ -1,18 +1,43 @@
 """Workloads: what clients ask of a system, and which checkers judge the answers."""
 
-from importlib import import_module
-
-from sunder.workloads.pass_through import PassThrough
-from sunder.workloads.requests import StoreWorkload
+from sunder.workloads.bank import bank as BANK
+from sunder.workloads.cart import cart as CART
+from sunder.workloads.cas_register import cas_register as CAS_REGISTER
+from sunder.workloads.counter import counter as COUNTER
+from sunder.workloads.deletes import deletes as DELETES
+from sunder.workloads.lock import lock as LOCK
+from sunder.workloads.log import log as LOG
+from sunder.workloads.long_fork import long_fork as LONG_FORK
+from sunder.workloads.queue import queue as QUEUE
+from sunder.workloads.register import register as REGISTER
+from sunder.workloads.sessions import sessions as SESSIONS
+from sunder.workloads.set import set as SET
 from sunder.workloads.several import Workloads
-
-FILES = "cart set register sessions deletes transactions bank long_fork write_skew cas_register counter queue unique_ids log lock watch"
-"""The files with workloads, in the order in which `sunder run --list` shows them."""
+from sunder.workloads.transactions import APPEND, WR
+from sunder.workloads.unique_ids import unique_ids as UNIQUE_IDS
+from sunder.workloads.watch import watch as WATCH
+from sunder.workloads.write_skew import write_skew as WRITE_SKEW
 
 WORKLOADS = Workloads(
     (each.name, each)
-    for file in FILES.split()
-    for each in vars(import_module(f"{__name__}.{file}")).values()
-    if isinstance(each, PassThrough | StoreWorkload)
+    for each in (
+        CART,
+        SET,
+        REGISTER,
+        SESSIONS,
+        DELETES,
+        APPEND,
+        WR,
+        BANK,
+        LONG_FORK,
+        WRITE_SKEW,
+        CAS_REGISTER,
+        COUNTER,
+        QUEUE,
+        UNIQUE_IDS,
+        LOG,
+        LOCK,
+        WATCH,
+    )
 )
-"""All workloads by name, as `sunder run --workload` accepts them."""
+"""All workloads by name, in the order in which `sunder run --list` shows them."""

@@ -14,8 +14,8 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Invoker
 from sunder.workloads.connection import Definite, Indefinite, Operations
+from sunder.workloads.invoker import Invoker
 from sunder.workloads.workload import Options
 
 Keys = Callable[[Options], list[str]]

@@ -8,8 +8,8 @@ import msgspec
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
-from sunder.workloads.invoker import Invoker
 from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings, Value
+from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import Declared
 from sunder.workloads.workload import Options
 

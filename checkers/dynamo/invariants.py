@@ -46,7 +46,7 @@ class Invariants:
     def check(self, history: History) -> Verdict:
         looks = history.observed("invariant")
         anomalies = [found for look in looks if (found := _anomaly(history, look))]
-        undecided = "" if history.header.world == "sim" else "only the simulator checks invariants"
+        undecided = "" if history.header.simulated else "only the simulator checks invariants"
         return conclude(history, self, anomalies, undecided=undecided, judged=True)
 
 

@@ -17,7 +17,6 @@ from sunder.checkers.registers.resurrection import old_value
 from sunder.checkers.registers.version_graph import Descent, Graph, Reply, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
-from sunder.history.op import BUILT_IN
 
 
 class SiblingCounts(msgspec.Struct):
@@ -50,7 +49,7 @@ class Siblings:
             wrong.include(duplicates(((r.op, r.ids) for r in graph.replies), graph.puts, "sibling"))
             _find_false_concurrency(graph, wrong)
             # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
-            agreed = history.header.system == BUILT_IN or len({frozenset(r.ids) for r in graph.finals}) == 1
+            agreed = history.header.has_quorums or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
                 counts.unresolved_keys += 1
                 unresolved = _unresolved(graph, graph.final)

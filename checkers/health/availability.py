@@ -132,7 +132,7 @@ class Availability:
 
 def _refused(history: History) -> list[str]:
     """Names the nodes through which one kind of operation never succeeded, such as `put` through read-only replicas."""
-    if history.header.world == "sim":
+    if history.header.simulated:
         return []
     asked = Counter((op.f, op.node) for op in history.client if op.parent is None and op.node)
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
@@ -171,7 +171,7 @@ def _unread(history: History, served: Mapping[str, list[int]]) -> str:
     """Says that clients only overwrote their keys. The final reads then show nothing but the last writes."""
     guarantees = history.header.guarantees
     is_overwritten = guarantees.get("linearizability") and not guarantees.get("lost_writes")
-    if history.header.world == "sim" or not is_overwritten or [f for f in served if served[f]] != ["put"]:
+    if history.header.simulated or not is_overwritten or [f for f in served if served[f]] != ["put"]:
         return ""
     return (
         "clients only wrote, so each write could hide the loss of the one before: let `load` choose reads too"

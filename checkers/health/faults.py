@@ -183,7 +183,7 @@ def faults_without_effect(history: History) -> dict[int, str]:
 def _without_clients(history: History, position: int) -> str:
     """Says that clients were cut off from nodes that none of them used, for example because they follow the leader."""
     fault = history.nemesis[position]
-    if fault.f != "cut-off-clients" or history.header.world == "sim":
+    if fault.f != "cut-off-clients" or history.header.simulated:
         return ""
     end = _successor(history, position)
     during = (
@@ -197,7 +197,7 @@ def _without_clients(history: History, position: int) -> str:
 def _too_late(history: History, fault: Operation) -> str:
     """Says that a fault was delayed until no client sent operations any more. Only real nodes delay faults much."""
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
-    if history.header.world == "sim" or end is None or not planned.replace(".", "", 1).isdecimal():
+    if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
     begun = struck(history, fault) or (fault.index, fault.invoke.time)
     later = (history.events[index] for index in range(begun[0], end))
@@ -306,7 +306,7 @@ def _packets(history: History, position: int) -> int | None:
 
     Simulated nodes have no other paths, so their packets need no proof.
     """
-    if history.header.world == "sim" or history.nemesis[position].f not in ON_LINKS:
+    if history.header.simulated or history.nemesis[position].f not in ON_LINKS:
         return None
     end = _successor(history, position)
     return evidence(end).get("fired") if end else None

@@ -159,7 +159,7 @@ def _exited_early(history: History, node: str) -> bool:
 
 def _had_disk_fault(history: History, node: str, alarm: Match) -> bool:
     # The clocks of real nodes may differ, so the order of the fault and the error proves nothing there.
-    at_ns = NEVER if history.header.world != "sim" or alarm.at_ns is None else alarm.at_ns
+    at_ns = NEVER if not history.header.simulated or alarm.at_ns is None else alarm.at_ns
     return any(
         op.f in DISK_FAULTS
         and op.possible

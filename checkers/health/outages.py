@@ -154,7 +154,7 @@ class Outages:
             and not any(begin < outage.end_ns and outage.begin_ns < end for begin, end in hindered)
         ]
         undecided = "" if faults else "no fault took effect, so there was nothing to measure"
-        if faults and allowed is not None and history.header.world != "sim":
+        if faults and allowed is not None and not history.header.simulated:
             undecided = _unmeasured(history, operations, faults, allowed)
         judged = allowed is not None and bool(history.header.families)
         return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged)

@@ -41,7 +41,7 @@ from sunder.checkers.verdict import (
     value_text,
 )
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import BUILT_IN, READER
+from sunder.history.op import READER
 
 
 class LossCounts(msgspec.Struct):
@@ -186,7 +186,7 @@ class _FinalState:
         hints = {node: look for seen in self.stages for node, look in seen.hints.items()}
         self.pending = {key for look in hints.values() for _, key, _ in look.value}
         self.unseen = silent_hint_holders(history)
-        self._stores: set[str] = set() if history.header.system == BUILT_IN else _final_nodes(history)
+        self._stores: set[str] = set() if history.header.has_quorums else _final_nodes(history)
 
     def looks(self, graph: Graph) -> Iterator[Reply]:
         """Returns the operations that show which values are left: the final reads, latest first, and then the last

@@ -25,7 +25,7 @@ from sunder.checkers.verdict import (
     value_text,
 )
 from sunder.history.history import History, Operation
-from sunder.history.op import BUILT_IN, NO_CONNECTION
+from sunder.history.op import NO_CONNECTION
 
 WRITES = ("put", "delete", "cas")
 
@@ -41,7 +41,7 @@ def order_of(history: History) -> str:
     given = history.header.guarantees.get("lost_writes")
     if given and isinstance(given, str):
         return given
-    if history.header.system == BUILT_IN or history.header.guarantees.get("siblings"):
+    if history.header.has_quorums or history.header.guarantees.get("siblings"):
         return "causal"
     return "causal" if any(op.invoke.meta.get("context") for op in history.select("put")) else IN_REAL_TIME
 
@@ -57,7 +57,7 @@ def sessions_of(history: History) -> Callable[[Operation], Any]:
     A user's client forgets everything when it connects again. So in these runs, a session ends with its connection. In
     all other histories, each process is one session.
     """
-    if history.header.system == BUILT_IN or not history.phases:
+    if history.header.has_quorums or not history.phases:
         return lambda op: op.process
     names: dict[int, Any] = {}
     connected: dict[Any, tuple[str | None, Any]] = {}

@@ -20,7 +20,7 @@ from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import BUILT_IN, Process
+from sunder.history.op import Process
 
 COMPARED_MAX = 50_000
 """The maximum number of values to compare for each key when checking "monotonic writes" and "writes follow reads"."""
@@ -82,7 +82,7 @@ class Sessions:
         if not judged:
             # The system guarantees no session guarantees, so violations are only counted. Count them as for a system with
             # a single replica, which the default options of `SessionGuarantee` describe.
-            guarantee = SessionGuarantee(regular=history.header.system == BUILT_IN)
+            guarantee = SessionGuarantee(regular=history.header.has_quorums)
         counts, found = SessionCounts(), Findings(self.rank)
         if history.once(is_plain):
             plain = RegisterSessions(history, guarantee.kinds, found)

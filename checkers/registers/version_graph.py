@@ -223,7 +223,7 @@ class Expiry:
     def __init__(self, history: History) -> None:
         self._last_ns = history.last_ns
         header = history.header
-        self.clocks_differ = "clock" in header.families or header.world != "sim"
+        self.clocks_differ = "clock" in header.families or not header.simulated
         """Whether the nodes' clocks may differ."""
         self.forgets_tombstones = bool(guaranteed(history, "convergence").get("reaps"))
         """Whether the store may remove tombstones during the run."""

@@ -20,7 +20,7 @@ from sunder.checkers.registers.model import written
 from sunder.checkers.registers.overwrites import WRITES, found
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import BUILT_IN, NEMESIS, PROBE
+from sunder.history.op import NEMESIS, PROBE
 
 Judge = Callable[[History], Verdict]
 
@@ -50,7 +50,7 @@ READS = frozenset(["get", "read", "cas", "watch", "poll", "balances"])
 def applies(history: History) -> bool:
     """Whether this is a run of a user's database, and small enough to be judged several times."""
     header = history.header
-    return bool(history.phases) and header.system != BUILT_IN and header.world != "sim" and not history.large
+    return bool(history.phases) and not header.has_quorums and not header.simulated and not history.large
 
 
 def with_first_anomaly(history: History, verdict: Verdict, judge: Judge) -> Verdict:

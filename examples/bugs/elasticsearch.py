@@ -5,7 +5,7 @@ import requests
 import sunder
 
 
-class Elasticsearch(sunder.System):
+class Elasticsearch(sunder.Database):
     packages = ("org.elasticsearch:elasticsearch:1.1.0",)
     port = 9200
     minimum_master_nodes = sunder.option("discovery.zen.minimum_master_nodes", "2", "1")

@@ -15,7 +15,7 @@ MEMBERS = """<hazelcast xmlns="http://www.hazelcast.com/schema/config"><network>
 </join></network></hazelcast>"""
 
 
-class Hazelcast(sunder.System):
+class Hazelcast(sunder.Database):
     packages = ("com.hazelcast:hazelcast:3.8.3",)
     port = 5701
 

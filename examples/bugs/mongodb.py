@@ -11,7 +11,7 @@ ALREADY_INITIALIZED = 23
 QUICK = {"electionTimeoutMillis": 2000, "heartbeatTimeoutSecs": 2}  # instead of 10 s
 
 
-class MongoDB(sunder.System):
+class MongoDB(sunder.Database):
     packages = ("libcurl4",)
     port = 27017
 

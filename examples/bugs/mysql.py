@@ -5,7 +5,7 @@ import pymysql
 import sunder
 
 
-class MySQL(sunder.System):
+class MySQL(sunder.Database):
     packages = ("libaio1", "libnuma1")
     port = 3306
 

@@ -9,7 +9,7 @@ from psycopg.errors import SerializationFailure
 import sunder
 
 
-class Postgres(sunder.System):
+class Postgres(sunder.Database):
     packages = ("postgresql",)
     port = 5432
 

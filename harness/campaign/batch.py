@@ -22,16 +22,13 @@ import msgspec
 from sunder.harness.campaign import versions
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import Worker
-from sunder.harness.campaign.worker import Answer, Job
-from sunder.harness.common.errors import UsageError
-from sunder.harness.common import scratch
 from sunder.harness.campaign.worker import Answer, Request
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import scratch
-from sunder.harness.report.recording import correct_reports, create_folder
-from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.common.errors import UsageError
 from sunder.harness.report import environment
 from sunder.harness.report.environment import Build
+from sunder.harness.report.recording import correct_reports, create_folder
+from sunder.harness.reproduce.confidence import Rate
 
 FOLDER_BYTES_MAX = 64 << 20
 """The maximum size of a packed run folder. A larger folder is not sent back. Instead, the result says how to get it."""

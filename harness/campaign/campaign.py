@@ -33,8 +33,8 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.campaign.worker import Answer, may_shrink
 from sunder.harness.common.errors import UsageError
-from sunder.harness.report.recording import point_latest
 from sunder.harness.report.environment import revision
+from sunder.harness.report.recording import point_latest
 
 DATABASE = "campaign.sqlite"
 LOCK = ".lock"

@@ -18,12 +18,13 @@ from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.common.decoding import decode
-from sunder.harness.common.errors import positive_seconds
-from sunder.harness.config.settings import BUILT_IN, IN_KUBERNETES, SEED_MAX, Settings, World
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, positive_seconds, unknown
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import SYSTEMS, MissingDriver, fitting, options_of_system
+from sunder.harness.config.objects import world_settings
+from sunder.harness.config.registry import DATABASES, MissingDriver, find_world, fitting, options_of_system
+from sunder.harness.config.settings import BUILT_IN, SEED_MAX, Settings
+from sunder.harness.worlds.containers.world import ContainerWorld
 
 JOBS_MAX = 1_000_000
 """The maximum number of jobs in a campaign. More would need too much memory."""
@@ -274,16 +275,15 @@ def _merged(written: Iterable[Mapping[str, Any]], source: str) -> dict[str, Any]
     return {**chosen, "options": options}
 
 
-def _concerns(setting: str, system: str, world: World) -> bool:
+def _concerns(setting: str, system: str, world: str) -> bool:
     """Returns whether `setting` applies to jobs with this system and world. It is a setting from the command line that
     names nodes, such as `hosts`.
     """
-    if setting == "hosts":
-        return world == "ssh"
-    if setting in IN_KUBERNETES:
-        return world == "kubernetes"
+    kind = find_world(world)
+    if setting not in world_settings(kind):
+        return False
     # `compose` and `containers` are only for systems that do not start their own nodes.
-    return world == "docker" and bool(SYSTEMS[system](Settings(system=system, world=world)).missing_nodes())
+    return not issubclass(kind, ContainerWorld) or any(kind().missing(DATABASES[system]()))
 
 
 def _known_options(system: str, world: str) -> set[str]:

@@ -22,13 +22,11 @@ from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue, lane_of
 from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, Slot
 from sunder.harness.campaign.versions import Repeats
-from sunder.harness.campaign.worker import Answer, Job
-from sunder.harness.common.errors import UsageError
 from sunder.harness.campaign.worker import Answer, Request
 from sunder.harness.common.errors import UsageError
-from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.report import environment
 from sunder.harness.report.environment import Build
+from sunder.harness.reproduce.confidence import Rate
 
 BATCH_SECONDS = 1.0
 """The duration of a batch. Shorter batches cost too much to send, and longer ones delay the results."""

@@ -9,8 +9,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.worker import Answer
-from sunder.harness.config.settings import Settings
 from sunder.harness.config import configuration
+from sunder.harness.config.settings import Settings
 
 NOT_IDENTITY = ("seed", "runs", "leave_running")
 """Settings that do not change what is tested."""

@@ -24,9 +24,9 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot
 from sunder.harness.campaign.small_runs import limit_seconds
 from sunder.harness.campaign.worker import Answer, Request, may_shrink
-from sunder.harness.config.settings import Settings
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
+from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 

@@ -7,9 +7,8 @@ from collections.abc import Container, Iterator, Sequence
 from typing import get_args
 
 from sunder.harness.campaign.jobs import Job
-from sunder.harness.config.settings import World
 
-WORLDS = frozenset(get_args(World))
+WORLDS = frozenset(get_args(str))
 
 ROUNDS_MAX = 8
 ROUND_SEEDS = 16

@@ -24,7 +24,7 @@ from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.reproduce.determinism import SAME
 from sunder.harness.worlds.vm.machine import MEMORY_MB
 
-EXECUTE = "sunder.harness.core.runner:run"
+EXECUTE = "sunder.harness.config.build:run_settings"
 """The function that runs a job, as `module:function`."""
 
 LOOK_SECONDS = 1.0

@@ -13,16 +13,15 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.report import results, wording
+from sunder.harness.report import environment, results, wording
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import emitting, inputs, smallest
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure
-from sunder.harness.config import configuration
-from sunder.harness.report import environment
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.schedule import Schedule
 

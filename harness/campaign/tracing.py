@@ -32,9 +32,9 @@ from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
+from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.common import scratch
 from sunder.harness.report import results
 from sunder.harness.report.recording import correct_reports
 from sunder.harness.reproduce.confidence import Rate

@@ -23,14 +23,14 @@ import msgspec
 
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.scheduler import RunJobs
-from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.common import scratch
 from sunder.harness.common.processes import child_environment
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import REPEATABLE
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.report import results
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.config import configuration, plugins
 
 START_SECONDS = 120.0
 """How much longer than the run itself a replay may take before it is stopped."""

@@ -15,17 +15,17 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common.child import serve_parent
+from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import exit_with_parent
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import samples
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import agreement, costs, results
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
-from sunder.harness.config import configuration, plugins
 from sunder.harness.reproduce.reseeding import RareMoments
-from sunder.harness.core import samples
 
 if TYPE_CHECKING:
     from sunder.harness.core.outcome import Outcome

@@ -11,8 +11,8 @@ from typing import NoReturn
 
 import click
 
-from sunder.harness.common.errors import MachineProblem, UsageError, unknown
 from sunder.harness.common import exits, processes, screen
+from sunder.harness.common.errors import MachineProblem, UsageError, unknown
 from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history import compiled
 from sunder.history.limits import short
@@ -133,14 +133,14 @@ def call(arguments: Sequence[str]) -> int:
 
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
-    from sunder.harness.config.registry import SYSTEMS
+    from sunder.harness.config.registry import DATABASES
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")
     remedy = (
         f"did you mean {problem.possibilities[0]!r}?" if problem.possibilities else f"see `{where} --help`"
     )
-    if where == "sunder run" and name in SYSTEMS[BUILT_IN].options():
+    if where == "sunder run" and name in DATABASES[BUILT_IN].options():
         remedy = f"write `--option {name}=VALUE`"
     return f"unknown option {problem.option_name!r}: {remedy}"
 

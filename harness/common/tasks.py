@@ -49,5 +49,3 @@ def explained(name: str, reason: Callable[[], str]) -> Generator[None]:
         yield
     finally:
         timer.cancel()
-
-

@@ -9,15 +9,15 @@ from typing import TypeVar
 import msgspec
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.common.errors import UsageError
 from sunder.harness.compare import measure
 from sunder.harness.compare.measure import Death, Partition, Unmeasured, WrongClock
 from sunder.harness.compare.plan import Design
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.registry import SYSTEMS
 from sunder.history import journal, shape
 from sunder.history.history import History, Malformed
 
@@ -58,7 +58,7 @@ def newest(settings: Settings) -> results.Saved | None:
 
     Leaves out damaged runs, runs that the user interrupted, and runs with another version of the user's client.
     """
-    client = f"{SYSTEMS[settings.system].__module__.rpartition('.')[2]}.py"
+    client = f"{DATABASES[settings.system].__module__.rpartition('.')[2]}.py"
     version = plugins.described().get(client)
     folders = sorted(Path(settings.runs).glob(f"{settings.title}/*/{run_files.RESULTS}"), reverse=True)
     for file in folders:
@@ -96,7 +96,7 @@ def row(design: Design, run: results.Saved | str) -> Row:
     history = journal.read_journal(run.folder / run_files.HISTORY)
 
     def seen(family: str, measurement: Callable[[History], T]) -> T | str:
-        if why := SYSTEMS[design.system].excluded_faults.get(family):
+        if why := DATABASES[design.system].refused_faults().get(family):
             return why if design.replicated else NO_REPLICAS
         try:
             return measurement(history)

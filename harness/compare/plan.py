@@ -6,10 +6,10 @@ import msgspec
 import yaml
 
 from sunder.harness.common import yaml_text
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import unknown
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 
 WORKLOAD = "set"
 
@@ -77,15 +77,15 @@ def named(names: tuple[str, ...]) -> tuple[Design, ...]:
     found: list[Design] = []
     for name in names:
         known = [d for d in DESIGNS if name in (d.name, d.name.partition("-")[0], d.system)]
-        if not known and name not in SYSTEMS:
-            raise unknown("database", name, (*SYSTEMS, *(design.name for design in DESIGNS)))
+        if not known and name not in DATABASES:
+            raise unknown("database", name, (*DATABASES, *(design.name for design in DESIGNS)))
         found += known or [Design(name=name, title=name, system=name)]
     return tuple({design.name: design for design in found}.values())
 
 
 def settings(design: Design, runs: Path, seed: int) -> Settings:
     """Returns the settings of the run that measures a design. Raises UsageError if the system does not support them."""
-    faults = [fault for fault in FAULTS if fault.family not in SYSTEMS[design.system].excluded_faults]
+    faults = [fault for fault in FAULTS if fault.family not in DATABASES[design.system].refused_faults()]
     asked = {
         "system": design.system,
         "workload": WORKLOAD,
@@ -108,7 +108,7 @@ def _schedule(faults: list[Fault], plain: Settings) -> str:
     of this minority.
     """
     small, leader = "minority with leader", "leader"
-    if SYSTEMS[plain.system](plain).leader_now is None:
+    if not DATABASES[plain.system].knows_leader():
         # Hit the last nodes, because in some databases the first ones run services that no other node has.
         minority = [f"n{plain.nodes - i}" for i in range(max(1, (plain.nodes - 1) // 2))]
         small, leader = f"[{', '.join(minority)}]", minority[0]

@@ -4,35 +4,28 @@ Each source becomes a dict with the key of each setting, such as `nemesis_interv
 these dicts and makes `Settings` from them. `written` and `flags` convert `Settings` back.
 """
 
-from collections import ChainMap
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from types import MappingProxyType
-from typing import Any, cast, get_args
+from typing import Any
 
 import msgspec
 
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
-from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import BUILT_IN, Settings, World
 from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
-from sunder.harness.common import options
+from sunder.harness.config import fault_schedule
+from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.config.settings import BUILT_IN, Settings, World
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
+from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.core.test import Test
+from sunder.harness.core.validation import find_problems
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.config import fault_schedule
-from sunder.harness.config.registry import SYSTEMS, fitting, options_of_system, usual_system
-from sunder.harness.systems.system import System
+from sunder.harness.worlds.simulator.world import needs_real_nodes
 from sunder.nemeses.fault import FAMILY
-from sunder.nemeses.membership import MEMBERS_MIN
-from sunder.nemeses.nemesis import NEMESES
 from sunder.workloads import WORKLOADS
-from sunder.workloads.pass_through import PassThrough
-from sunder.workloads.several import Several, overlap
-from sunder.workloads.workload import Options
 
 OPTIONS = options.options_of(Settings)
 """Every setting that users can write. Don't change their order: the ids of campaign jobs depend on it."""
@@ -47,12 +40,12 @@ OTHER_VARIABLES = ("VARIANT", "PARENT", "NO_DOCKER", "PLUGINS", "REQUIRE_DOCKER"
 
 REGISTRIES: dict[str, Mapping[str, Any]] = {
     "preset": PRESETS,
-    "system": SYSTEMS,
+    "system": DATABASES,
     "workload": WORKLOADS,
-    "nemesis": ChainMap(NEMESES, cast("dict[str, Any]", FAMILY)),
+    "nemesis": FAMILY,
     "checker": CHECKERS,
     "mutant": MUTANTS,
-    "world": dict.fromkeys(get_args(World)),
+    "world": WORLDS,
 }
 """Everything that a setting can refer to by name. The keys are kinds, such as `workload`. Each value maps names to objects."""
 
@@ -173,12 +166,12 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
     excluded: Iterable[str] = ()
     if system is not None and system != BUILT_IN:
         must_exist("system", system)
-        found = SYSTEMS[system]
+        found = DATABASES[system]
         values["workload"] = next(iter(found.workloads), "register")
-        if found.simulated is System.simulated:  # the simulator cannot run this system
+        if needs_real_nodes(found):
             values["world"] = "docker"
         values["nemesis_interval"] = found.nemesis_interval_seconds
-        excluded = found.excluded_faults
+        excluded = found.refused_faults()
     if preset is not None:
         must_exist("preset", preset)
         own = read(PRESETS[preset].settings, f"the preset {preset}")
@@ -254,7 +247,6 @@ def check_names(s: Settings) -> None:
         names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
         for name in (names,) if isinstance(names, str) else names:
             must_exist(kind, name)
-    must_be_obligations([*(s.waive or ()), *SYSTEMS[s.system].waived])
 
 
 def validate(s: Settings, *, elsewhere: bool = False) -> None:
@@ -263,96 +255,51 @@ def validate(s: Settings, *, elsewhere: bool = False) -> None:
     If `elsewhere` is set, the settings come from another run, whose hosts, containers and faults are not checked.
     """
     check_names(s)
-    for problem in chain(_problems(s), () if elsewhere else problems_on_this_machine(s)):
-        raise UsageError(problem)
-    if s.faults is not None and not elsewhere:
-        from sunder.harness.core import plan as plans
-
-        plans.check_schedule(s)
-
-
-def not_simulated(s: Settings) -> str:
-    """Returns a message if the system cannot run in the simulator. Returns "" if it can."""
-    real_only = SYSTEMS[s.system](s).simulated(()) is None
-    return f"{s.system} runs on real nodes only: add --world docker" if real_only else ""
-
-
-def _problems(s: Settings) -> Iterator[str]:
-    """Yields the reasons why a run with these settings is impossible."""
-    system = SYSTEMS[s.system]
-    if s.world == "sim" and (problem := not_simulated(s)):
-        yield problem
-    if s.world == "vm" and system.simulated is not System.simulated:
-        yield f"{s.system} repeats exactly in the simulator, which is much faster: use --world sim"
-    # The built-in store can also run workloads that it does not list, such as those of plugins.
-    workload = WORKLOADS[s.workload]
-    if isinstance(workload, Several) and (both := overlap(workload, Options(keys=s.keys))):
-        yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
-    if not set(s.workload.split(",")) <= {*system.workloads} and (
-        s.system != BUILT_IN or isinstance(workload, PassThrough)
-    ):
-        yield f"{s.system} cannot run the workload {s.workload}: use --workload {' or '.join(system.workloads)}"
-    excluded = [f"{f} ({system.excluded_faults[f]})" for f in s.families if f in system.excluded_faults]
-    if excluded:
-        yield f"{s.system} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
-    if unfit := set(s.options) - set(fitting(s.options, s.system, s.world)):
-        names = ", ".join(sorted(name for name, _ in unfit))
-        other = "docker" if s.world == "sim" else "sim"
-        yield f"{names} has no effect in the world {s.world}: leave it out, or use --world {other}"
     if s.mutant is not None and s.system != (planted_in := system_of(s.mutant)):
-        yield f"the planted bug {s.mutant} is in {planted_in}: leave out --system {s.system}"
-    yield from system(s).problems()
-    if s.reseed is not None and s.reseed[-1][0] >= s.time_seconds:
-        yield f"another seed has no effect from {s.time_seconds:g} s on, because clients stop then: choose an earlier time"
-    families = set(s.families)
-    if s.nodes == 1 and {"partition", "network"} & families:
-        yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
-    if "membership" in families and not (system.rejoins() or s.spares or s.nodes > MEMBERS_MIN):
-        yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
-    if s.faults is not None and (s.swarm or s.creeping_rot):
-        yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"
-    if s.creeping_rot and families != {"rot", "kill"}:
-        yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
-    held = isinstance(workload, PassThrough) and (s.system != "txdb" or "lock" in s.workload.split(","))
-    if s.hold_seconds and not held:
-        yield f"--hold has no effect in the workload {s.workload}: leave it out, or use --workload lock"
-    if s.preload_mb and s.world == "sim":
-        yield "preload needs real nodes: add --world docker"
-    if s.leave_running and s.world != "docker":
-        yield "leave-running needs containers, and this run has none: add --world docker"
+        raise UsageError(f"the planted bug {s.mutant} is in {planted_in}: leave out --system {s.system}")
+    if not elsewhere:
+        check_world_settings(s)
+    if (
+        s.faults is not None
+        and not s.nemesis
+        and not elsewhere
+        and fault_schedule.FaultScript(s.faults).families
+    ):
+        raise UsageError(
+            "the schedule contains faults: leave nemesis out, because it follows from the schedule"
+        )
+    # Without a seed, check the random targets of a schedule with a fixed one, so that the answer is always the same.
+    check_test(make_test(msgspec.structs.replace(s, seed=s.seed or 0)), elsewhere=elsewhere)
+
+
+def check_test(test: Test, *, elsewhere: bool = False) -> None:
+    """Raises UsageError for the first problem with a test. `elsewhere` means the same as in `validate`."""
+    world, chosen = test.world, test.database.chosen.items()
+    must_be_obligations([*test.waive, *test.database.waived])
+    if unfit := set(chosen) - set(fitting(chosen, test.database.name, world.name)):
+        names, other = ", ".join(sorted(name for name, _ in unfit)), "docker" if world.simulated else "sim"
+        raise UsageError(
+            f"{names} has no effect in the world {world.name}: leave it out, or use --world {other}"
+        )
+    for problem in chain(find_problems(test), () if elsewhere else world.missing(test.database)):
+        raise UsageError(problem)
+    if isinstance(test.script, fault_schedule.FaultScript) and not elsewhere:
+        test.script.check(test)
+
+
+def check_world_settings(s: Settings) -> None:
+    """Raises UsageError for a setting that only other worlds have, such as `hosts` in containers."""
+    for o in OPTIONS:
+        worlds = [name for name, world in WORLDS.items() if o.field in world_settings(world)]
+        if worlds and s.world not in worlds and getattr(s, o.field) != o.default:
+            raise UsageError(
+                f"--{o.name} needs --world {' or '.join(worlds)}: add that, or leave --{o.name} out"
+            )
 
 
 def system_of(mutant: str) -> str:
     """Returns the name of the system in which the bug is planted."""
     return PRESETS[MUTANTS[mutant].preset].settings.get("system", BUILT_IN)
-
-
-def problems_on_this_machine(s: Settings) -> Iterator[str]:
-    """Yields what is wrong with the hosts and containers that the user named."""
-    if s.world == "ssh" and s.hosts is None:
-        yield "the ssh world needs hosts: list them in a file and add --hosts FILE (see `sunder docs ssh`)"
-    if s.hosts is not None and s.world != "ssh":
-        yield "--hosts needs the ssh world: add --world ssh, or leave --hosts out"
-    for name in ("compose", "containers"):
-        if getattr(s, name) and (s.system == BUILT_IN or s.world not in ("docker", "vm")):
-            yield f"--{name} needs a client for this database: add --client FILE (see `sunder docs your-database`)"
-    if (s.world == "kubernetes") != (s.kubernetes is not None):
-        yield (
-            "--world kubernetes needs the label of the pods: add --kubernetes app=NAME"
-            if s.kubernetes is None
-            else "--kubernetes needs --world kubernetes"
-        )
-    if s.kubernetes and s.system == BUILT_IN:
-        yield "--kubernetes needs a client for this database: add --client FILE (see `sunder docs your-database`)"
-    if s.kubernetes and not s.context:
-        yield (
-            "--kubernetes needs the name of the cluster, so that no fault hits another cluster by mistake: add --context NAME "
-            "(`kubectl config get-contexts` lists the names)"
-        )
-    if missing := SYSTEMS[s.system](s).missing_nodes():
-        yield missing
-    if s.compose and s.containers:
-        yield "--compose starts containers, but --containers names running containers: leave one of them out"
 
 
 # Writing
@@ -391,7 +338,7 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
         # settings.
         always.add("workload")
     # The system is unknown if it comes from a plugin that is not loaded.
-    known = s.system in SYSTEMS
+    known = s.system in DATABASES
     usual = settings_of(defaults(s.preset, s.world, s.system if known else None))
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}

@@ -10,10 +10,13 @@ import msgspec
 import yaml
 
 from sunder.harness.common import yaml_text
-from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
-from sunder.harness.common.options import Form, Option
+from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.options import Form, Option
+from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
 from sunder.harness.core.fault import CUSTOM_FAULTS
+from sunder.harness.core.plan import Budget
+from sunder.harness.core.test import Test
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import Draw, shuffled
@@ -23,15 +26,18 @@ from sunder.nemeses.fault import (
     FAMILY_OF,
     FAULTS,
     REPLACED,
+    Action,
     Disruption,
-    Fault,
+    Quiesce,
+    Replace,
+    Restart,
     is_instant,
     undo,
 )
 from sunder.nemeses.plan import SERIES_MAX
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.series import rolling_restart
-from sunder.nemeses.target import LINKS, is_late, nodes_in
+from sunder.nemeses.target import LEADER, LINKS, group_of, is_late, key_of, nodes_in
 
 HERE = "faults"
 """The first word of error messages about a schedule."""
@@ -52,6 +58,55 @@ class Entry(msgspec.Struct, frozen=True):
 
     def wrong(self, message: object) -> UsageError:
         return _wrong(self.line, message)
+
+
+class FaultScript:
+    """Faults at fixed times, for `sunder.Test`. Takes what `--faults` takes: a YAML file, its text, or a list of dicts.
+
+    Raises UsageError if an entry is wrong.
+    """
+
+    def __init__(self, source: str | Path | list[dict[str, Any]]) -> None:
+        self.text = text_of(str(source) if isinstance(source, Path) else source)
+        self.entries = parse(self.text)
+        self.families = families(self.entries)
+
+    def plan(self, nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
+        return planned(self.entries, nodes, draw)
+
+    def check(self, test: Test) -> None:
+        """Raises UsageError if the faults do not fit the test, for example because they name unknown nodes."""
+        if set(self.families) != {each.name for each in test.faults} and test.faults:
+            raise UsageError(
+                f"the schedule contains {', '.join(self.families) or 'no faults'}: leave nemesis out, because it"
+                " follows from the schedule"
+            )
+        for entry in self.entries:
+            if entry.at_ns >= test.time_ns:
+                raise entry.wrong(
+                    f"the run ends at {test.time_seconds:g}s, before the fault at {duration_text(entry.at_ns)}: use a longer `time`"
+                )
+        budget = Budget.of(test)
+        for event in self.plan(test.nodes, Draws(test.seed)):
+            if problem := _find_misfit(event.fault, test) or budget.refusal(event.fault):
+                raise self.entries[event.order // SERIES_MAX].wrong(problem)
+            if isinstance(event.fault, Quiesce):
+                budget.renew()
+
+
+def _find_misfit(fault: Action, test: Test) -> str:
+    """Returns why a fault is impossible in a test, or ""."""
+    database = test.database
+    for name in nodes_in(fault):
+        if (key := key_of(name)) and key not in (keys := test.workload.keys(test.load)):
+            return f"{unknown('key', key, keys)}; the workload {test.workload.name} uses these"
+        if (name == LEADER or group_of(name)) and not database.knows_leader():
+            return f"{database.name} does not say which node leads: name a node, or add a method `leader` to its client"
+    if isinstance(fault, Restart) and fault.upgraded:
+        return test.world.upgrade_problem(database, fault.version)
+    if isinstance(fault, Replace) and fault.dead == fault.node and not database.defines("join"):
+        return "a node of this system cannot replace itself: name another node"
+    return ""
 
 
 def file_of(value: Any) -> str | None:
@@ -210,7 +265,7 @@ def _without_early_heals(events: list[TimedFault]) -> list[TimedFault]:
     """
     kept: list[TimedFault] = []
     # Maps each kind of heal to the `order` of the newest fault that such a heal would end.
-    newest: dict[type[Fault], int] = {}
+    newest: dict[type[Action], int] = {}
     for event in events:
         fault = event.fault
         if isinstance(fault, REPLACED):
@@ -310,7 +365,7 @@ def _line(entry: dict[str, Any]) -> str:
 def _ends(planned: list[TimedFault]) -> dict[int, int]:
     """Maps the index of each fault to the index of the event that heals it."""
     ends: dict[int, int] = {}
-    unhealed: list[tuple[int, Fault]] = []
+    unhealed: list[tuple[int, Action]] = []
     for i, event in enumerate(planned):
         match = next((j for j, heal in reversed(unhealed) if heal == event.fault), None)
         if match is not None:

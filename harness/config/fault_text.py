@@ -8,12 +8,12 @@ from typing import Any, cast, get_origin
 
 import msgspec
 
-from sunder.harness.common.options import Form, Option, form_of
 from sunder.harness.common.errors import duration_seconds
+from sunder.harness.common.options import Form, Option, form_of
 from sunder.harness.common.wallclock import MILLION
 from sunder.nemeses.base import Link
 from sunder.nemeses.custom import Custom
-from sunder.nemeses.fault import FAULTS, Fault, tag_of
+from sunder.nemeses.fault import FAULTS, Action, tag_of
 from sunder.nemeses.target import LINKS
 
 DESCRIPTIONS = ("shape", "kind")
@@ -140,7 +140,7 @@ def _nodes(value: Any) -> tuple[str, ...]:
 NODES = Form(_nodes, list[str])
 
 
-def fields_of(fault: Fault) -> dict[str, Any]:
+def fields_of(fault: Action) -> dict[str, Any]:
     """Returns all fields of a fault except its time, as users write them."""
     if isinstance(fault, Custom):
         return {"fault": fault.family, "nodes": [*fault.nodes], **dict(fault.values)}

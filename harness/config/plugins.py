@@ -1,4 +1,4 @@
-"""Loads plugins: Python files or modules that add workloads, nemeses, checkers and systems (docs/guides/extending.md).
+"""Loads plugins: Python files or modules with databases, faults, workloads, checkers or worlds as classes (docs/guides/extending.md).
 
 Only plugins that the user has named or installed are loaded. A history, schedule, capsule or settings file can never
 load code.
@@ -19,33 +19,29 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, cast
 
-import msgspec
-
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.checkers.verdict import Checker
+from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.config import modelled, own_files
+from sunder.harness.config.fault_text import SERIES
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
 from sunder.harness.config.settings import Settings
-from sunder.harness.config import own_files
-from sunder.harness.core.plan import node_names
-from sunder.harness.core import database as custom
-from sunder.harness.core.cluster import custom_faults as faults
-from sunder.harness.config import modelled
 from sunder.harness.core.client import Client
-from sunder.harness.config.registry import SYSTEMS
-from sunder.history.formats import models as formats
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
-from sunder.harness.config.settings import Settings
-from sunder.harness.config import own_files
-from sunder.harness.core.plan import node_names
-from sunder.harness.core import database as custom
-from sunder.harness.core.cluster import custom_faults as faults
-from sunder.harness.config import modelled
-from sunder.harness.core.client import Client
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.declaration import own_classes
+from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, add_fault
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import World
+from sunder.harness.worlds.real import RealWorld
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
-from sunder.nemeses.fault import FAMILIES
-from sunder.nemeses.nemesis import NEMESES
+from sunder.nemeses.base import Family
 from sunder.workloads import WORKLOADS
+from sunder.workloads.pass_through import Declared
+from sunder.workloads.several import Several, parts_of
+from sunder.workloads.workload import Workload
 
 ENTRY_POINTS = "sunder.plugins"
 VARIABLE = "SUNDER_PLUGINS"
@@ -60,83 +56,32 @@ _READ: dict[Path, set[Path]] = {}
 """The files that each plugin opened while it was loaded."""
 
 
-class Kind(msgspec.Struct, frozen=True):
-    """A kind of object that plugins can add, such as a workload."""
-
-    noun: str
-    listed: str
-    """The name of the list in the plugin's module, such as `WORKLOADS`."""
-    registry: MutableMapping[str, Any]
-    needs: tuple[str, ...]
-    names: tuple[str, Collection[str], str] = ("", (), "")
-    """Describes an attribute that must name objects of another kind, such as the attribute `checkers` of a workload.
-
-    The three values are the name of the attribute, the names that it may contain, and what to do if it is empty.
-    """
-    classes: bool = False
-    """Whether the list contains classes instead of objects."""
-
-
-# The order matters: workloads name checkers, and systems name workloads.
-KINDS = (
-    Kind("checker", "CHECKERS", CHECKERS, ("check",), classes=True),
-    Kind(
-        "nemesis",
-        "NEMESES",
-        NEMESES,
-        ("description", "families", "steps"),
-        (
-            "families",
-            [family for family in FAMILIES if family != "membership"],
-            "list the families of its faults",
-        ),
-    ),
-    Kind(
-        "workload",
-        "WORKLOADS",
-        cast("dict[str, Any]", WORKLOADS),
-        ("description", "checkers", "operations", "final_f", "keys", "generator", "client"),
-        ("checkers", CHECKERS, "list the checkers that judge it"),
-    ),
-    Kind(
-        "system",
-        "SYSTEMS",
-        SYSTEMS,
-        (
-            "description",
-            "packages",
-            "workloads",
-            "excluded_faults",
-            "program",
-            "build_guarantees",
-            "connection",
-        ),
-        ("workloads", WORKLOADS, "add methods such as `read` and `write` to its client"),
-        classes=True,
-    ),
-)
+KINDS: dict[str, tuple[type[Any], MutableMapping[str, Any]]] = {
+    "checker": (Checker, CHECKERS),
+    "workload": (Workload, WORKLOADS),
+    "world": (World, WORLDS),
+    "system": (Database, DATABASES),
+}
+"""The base class and the registry of each kind of extension. Workloads name checkers, and databases name workloads."""
 
 
 def add(module: ModuleType) -> None:
-    """Adds everything that the module lists. Raises UsageError if an entry is wrong."""
+    """Adds the classes and the models that a module defines. Raises UsageError if one of them is wrong."""
     source = Path(module.__file__).name if module.__file__ else module.__name__
-    things = [(kind, thing) for kind in KINDS for thing in _things(module, kind)]
     models = {name: thing for name, thing in vars(module).items() if isinstance(thing, Model)}
     for name, model in models.items():
         add_model(name, model, source)
-        for client in custom.own_classes(module, Client):
+        for client in own_classes(module, Client):
             WORKLOADS[name] = modelled.workload(name, client)
-    own_faults = custom.own_classes(module, faults.Fault)
-    for fault in own_faults:
-        faults.add(fault, source)
-    if not (things or models or own_faults):
-        lists = ", ".join(kind.listed for kind in KINDS)
+    classes = [each for base in (Fault, Checker, Workload, World) for each in own_classes(module, base)]
+    classes = [each for each in classes if each.__name__[0] != "_"] + databases_in(module)
+    if not (classes or models):
         raise UsageError(
-            f"{source} contains no client and no extension: write a class derived from sunder.Client to test a database, or list your own "
-            f"extensions in one of {lists}, such as WORKLOADS = (Mine(),)"
+            f"{source} contains no client and no extension: write a class derived from sunder.Client to test a database, or one "
+            "derived from sunder.Fault, sunder.Workload, sunder.Checker or sunder.World"
         )
-    for kind, thing in things:
-        _register(kind, thing, source)
+    for each in classes:
+        register(each, source)
 
 
 def add_model(name: str, model: Model, source: str) -> None:
@@ -147,43 +92,76 @@ def add_model(name: str, model: Model, source: str) -> None:
     DATA_TYPES[name] = describe_users_model(name)
 
 
-def _things(module: ModuleType, kind: Kind) -> Iterable[Any]:
-    """Returns the objects of this kind that the module lists. Finds databases even if they are not listed."""
-    return getattr(module, kind.listed, custom.systems_in(module) if kind.noun == "system" else ())
+def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
+    """Makes a class or an object known by its name, and returns the name. Raises UsageError if something is wrong with it.
 
-
-def _register(kind: Kind, thing: Any, source: str) -> None:
-    """Adds an object to its registry. Raises UsageError if it is wrong, or if its name is already taken."""
-    if problem := _problem(kind, thing):
-        shown = getattr(thing, "__name__", type(thing).__name__)
-        raise UsageError(f"{source}: {kind.noun} {shown}: {problem} (see `sunder docs extending`)")
+    With `replaces`, it may take the name of another extension. The names of sunder's own things are never free.
+    """
+    kind = cast("type[Any]", thing if isinstance(thing, type) else type(thing))
+    source = source or kind.__module__
+    if isinstance(thing, Family):
+        return thing.name
+    if issubclass(kind, Fault):
+        if CUSTOM_FAULTS.get(kind.name) is not kind:
+            add_fault(kind, source, (*SERIES,))
+        return kind.name
+    noun = next((noun for noun, (base, _) in KINDS.items() if base in kind.__mro__), "")
+    if not noun and isinstance(thing, Declared):
+        noun = "workload"
+    if not noun:
+        raise UsageError(
+            f"{source}: {kind.__name__} is no extension: derive it from sunder.Database, sunder.Fault, sunder.Workload, "
+            "sunder.Checker or sunder.World (see `sunder docs extending`)"
+        )
+    entry: Any = kind if noun != "workload" else thing() if thing is kind else thing
+    if problem := _problem(noun, entry):
+        raise UsageError(f"{source}: {noun} {kind.__name__}: {problem} (see `sunder docs extending`)")
+    registry = KINDS[noun][1]
     try:
-        known = kind.registry.get(thing.name)
-    except UsageError:
-        # One of sunder's own databases has this name, but its driver is not installed.
-        known = thing.name
-    if known is not None and _origin(known) != _origin(thing):
-        raise UsageError(f"{source}: the {kind.noun} {thing.name!r} exists already: choose another name")
-    kind.registry[thing.name] = thing
+        known = registry.get(entry.name)
+    except UsageError:  # one of sunder's own databases has this name, but its driver is not installed
+        known = Database
+    is_taken = known is not None and _origin(known) != _origin(entry)
+    if is_taken and (not replaces or _origin(known)[0].startswith("sunder.")):
+        raise UsageError(f"{source}: the {noun} {entry.name!r} exists already: choose another name")
+    if not isinstance(entry, Several):  # its name is that of its parts
+        registry[entry.name] = entry
+    return entry.name
 
 
-def _problem(kind: Kind, thing: Any) -> str:
-    """Returns what is wrong with a new object. Returns "" if nothing is wrong."""
-    if isinstance(thing, type) != kind.classes:
-        return f"list {'the class itself' if kind.classes else 'an object of this class'} in {kind.listed}"
-    if missing := [each for each in ("name", *kind.needs) if not hasattr(thing, each)]:
-        return f"it has no {missing[0]}: give it one"
-    if not NAME.fullmatch(str(thing.name)):
+NEEDS = {
+    "checker": ("name", "check"),
+    "workload": ("name", "description", "checkers", "operations", "final_f", "keys", "generator", "invoker"),
+    "world": ("name",),
+    "system": (),
+}
+"""The attributes that each kind of extension must have."""
+
+
+def _problem(noun: str, thing: Any) -> str:
+    """Returns what is wrong with a new extension. Returns "" if nothing is wrong."""
+    kind, base = thing if isinstance(thing, type) else type(thing), KINDS[noun][0]
+    for each in NEEDS[noun]:
+        if not hasattr(thing, each) or getattr(kind, each, thing) is getattr(base, each, None):
+            return f"it has no {each}: give it one"
+    if not all(
+        map(NAME.fullmatch, str(thing.name).split(",") if isinstance(thing, Several) else [str(thing.name)])
+    ):
         return f"its name is {thing.name!r}: use lower-case letters, digits, - and _"
-    if kind.noun == "workload" and thing.final_f not in thing.operations:
+    if noun == "workload" and thing.final_f not in thing.operations:
         return str(unknown("final_f", thing.final_f, thing.operations))
-    field, possible, remedy = kind.names
-    names = getattr(thing, field, ())
-    if field and not names:
-        return f"it has no {field}: {remedy}"
-    return next(
-        (str(unknown(f"name in {field}", name, possible)) for name in names if name not in possible), ""
-    )
+    if noun == "workload":
+        return _wrong_names("checkers", thing.checkers, CHECKERS, "list the checkers that judge it")
+    if noun == "system":
+        return _wrong_names(
+            "workloads", thing.workloads, WORKLOADS, "add methods such as `read` and `write` to its client"
+        )
+    return ""
+
+
+def _wrong_names(field: str, names: Collection[str], possible: Collection[str], remedy: str) -> str:
+    wrong = (str(unknown(f"name in {field}", name, possible)) for name in names if name not in possible)
+    return next(wrong, "") if names else f"it has no {field}: {remedy}"
 
 
 def _origin(thing: Any) -> tuple[str, str]:
@@ -192,22 +170,10 @@ def _origin(thing: Any) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def names(option: str, given: Any) -> Any:
-    """Returns the names for an option of `sunder.run`, such as `workload`. The user can give names or objects.
-
-    Registers the objects. Raises UsageError if one of them is not valid.
-    """
-    if isinstance(given, str):
-        return given
-    if isinstance(given, list | tuple):
-        return tuple(names(option, each) for each in cast("list[Any]", given))
-    if isinstance(given, type) and issubclass(own := cast("type[Any]", given), faults.Fault):
-        faults.add(own, own.__module__)
-        return faults.CUSTOM_FAULTS[own.name].name
-    kind = next(kind for kind in KINDS if PLUGGABLE[kind.noun] == option)
-    thing: Any = given
-    _register(kind, thing, _origin(thing)[0])
-    return thing.name
+def register_test(test: Test) -> None:
+    """Makes the user's own classes in a test known by their names, because the history names them."""
+    for each in (*test.checkers, *test.faults, *parts_of(test.workload), test.world, test.database):
+        register(each, replaces=True)
 
 
 def load(name: str) -> ModuleType:
@@ -228,7 +194,7 @@ def load(name: str) -> ModuleType:
 
 def system_in(name: str) -> str:
     """Loads a plugin that describes one database, and returns the name for `--system`."""
-    found = custom.systems_in(load(name))
+    found = databases_in(load(name))
     if len(found) != 1:
         raise UsageError(
             f"{name} describes {len(found)} databases: write one class derived from sunder.Client"
@@ -294,7 +260,7 @@ def words(system: str = "") -> list[str]:
 
 def _describes(name: str, system: str) -> bool:
     module = sys.modules.get(Path(name).stem) if name.endswith(".py") else None
-    return module is not None and [each.name for each in custom.systems_in(module)] == [system]
+    return module is not None and [each.name for each in databases_in(module)] == [system]
 
 
 def files() -> dict[Path, set[str]]:
@@ -324,11 +290,10 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
     opened, sent = {file for plugin in own for file in _READ.get(plugin, ())}, set[bytes]()
-    if own and isinstance(system := SYSTEMS[settings.system](settings), custom.System):
-        names = node_names(settings)
-        with suppress(UsageError), own_files.watched(opened):  # the run itself reports this problem
-            for name in names:
-                sent.update(system.program(name, dict.fromkeys(names, "127.0.0.1")).files.values())
+    if own:
+        with suppress(UsageError):  # the run itself reports this problem
+            read, sent = watch_nodes(make_test(settings))
+            opened |= read
     missing: list[str] = []
     for path, name in own_files.named(opened, own).items():
         if name in found or path.suffix == ".pyc" or "site-packages" in path.parts:
@@ -340,6 +305,23 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
         elif path.suffix != ".py" or content in sent:  # other Python files are installed modules
             missing.append(name)
     return found, missing
+
+
+def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
+    """Returns the files that a database reads when it describes its nodes, and the content of each file for the nodes."""
+    opened, sent = set[Path](), set[bytes]()
+    if isinstance(test.world, RealWorld):
+        from sunder.harness.worlds.nodes.programs import Programs
+
+        programs, addresses = (
+            Programs(Cluster(test), test.world, test.database),
+            dict.fromkeys(test.nodes, "127.0.0.1"),
+        )
+        with own_files.watched(opened):
+            sent = {
+                content for node in addresses for content in programs.build(node, addresses).files.values()
+            }
+    return opened, sent
 
 
 def requirements() -> tuple[str, ...]:

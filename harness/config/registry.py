@@ -1,4 +1,4 @@
-"""The systems that `sunder run --system` accepts. Plugins can add more."""
+"""The databases and the worlds by name. A plugin can add more of both."""
 
 from __future__ import annotations
 
@@ -7,60 +7,108 @@ from collections import UserDict
 from collections.abc import Iterable, Mapping
 from importlib import import_module
 from importlib.resources import files
+from types import ModuleType
 from typing import Any
 
-from sunder.harness.common.options import Option
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster import backup, custom_faults as faults
-from sunder.harness.worlds.kubernetes import faults as pod_faults
-from sunder.harness.core.database import SHIPPED, systems_in
+from sunder.harness.common.options import Option
+from sunder.harness.config.fault_text import SERIES
+from sunder.harness.core.client import Client
+from sunder.harness.core.cluster.backup import Backup
+from sunder.harness.core.database import Database
+from sunder.harness.core.declaration import own_classes
+from sunder.harness.core.fault import add_fault
+from sunder.harness.core.world import World
 from sunder.harness.databases.dynamo.database import Dynamo
-from sunder.harness.systems.system import System
 from sunder.harness.databases.txdb import Txdb
+from sunder.harness.worlds.containers.world import Docker
+from sunder.harness.worlds.hosts.world import Ssh
+from sunder.harness.worlds.kubernetes import faults as pod_faults
+from sunder.harness.worlds.kubernetes.world import Kubernetes
+from sunder.harness.worlds.simulator.world import Simulator
+from sunder.harness.worlds.vm.world import Emulator
 from sunder.workloads import WORKLOADS
 from sunder.workloads.pass_through import PassThrough
+
+SHIPPED = "sunder.harness.databases"
+"""The package with the shipped databases. Each module describes one."""
+
+WORLDS: dict[str, type[World]] = {each.name: each for each in (Simulator, Docker, Ssh, Emulator, Kubernetes)}
+
+
+def find_world(name: str) -> type[World]:
+    """Returns the class of a world, which says what the world can do.
+
+    If a saved run names a world whose plugin is not loaded, returns `World`: real nodes that do not repeat a run.
+    """
+    return WORLDS.get(name, World)
 
 
 class MissingDriver(UsageError):
     """A database cannot be used, because its Python driver is not installed. The message says how to install it."""
 
 
-class Systems(UserDict[str, type[System]]):
-    """The systems by name.
+class Databases(UserDict[str, type[Database]]):
+    """The databases by name.
 
     A database's module is imported only when the database is used, because its driver may not be installed. Until then,
-    its entry in `data` is the base class `System`.
+    its entry in `data` is the base class `Database`.
     """
 
-    def __getitem__(self, key: str) -> type[System]:
-        if self.data[key] is System:
+    def __getitem__(self, key: str) -> type[Database]:
+        if self.data[key] is Database:
             try:
-                [self.data[key]] = systems_in(import_module(f"{SHIPPED}.{key}"))
+                [self.data[key]] = databases_in(import_module(f"{SHIPPED}.{key}"))
             except ModuleNotFoundError as missing:
                 raise MissingDriver(
                     f"{key} needs the Python package {missing.name}: run `pip install sunder-db[{key}]`"
                 ) from None
         return self.data[key]
 
-    def description(self, name: str) -> str:
-        """Describes a system without importing its driver."""
-        if self.data[name] is not System:
+    def describe(self, name: str) -> str:
+        """Describes a database without importing its driver."""
+        if self.data[name] is not Database:
             return self.data[name].description
         source = (files(SHIPPED) / f"{name}.py").read_text("utf-8")
         return (ast.get_docstring(ast.parse(source)) or name).partition("\n")[0]
 
 
-_DATABASES = sorted(
+_SIMULATED: dict[str, type[Database]] = {Dynamo.name: Dynamo, Txdb.name: Txdb}
+_WITH_DRIVERS = sorted(
     path.name.removesuffix(".py")
     for path in files(SHIPPED).iterdir()
-    if path.name.endswith(".py") and path.name[0] != "_"
+    if path.name.endswith(".py") and path.name[0] != "_" and path.name.removesuffix(".py") not in _SIMULATED
 )
-_BUILT_IN: dict[str, type[System]] = {Dynamo.name: Dynamo, Txdb.name: Txdb}
-SYSTEMS = Systems(_BUILT_IN | dict.fromkeys(_DATABASES, System))
+DATABASES = Databases(_SIMULATED | dict.fromkeys(_WITH_DRIVERS, Database))
+
+for _fault in (*pod_faults.FAULTS, Backup):
+    add_fault(_fault, _fault.__module__, (*SERIES,))
 
 
-for _fault in (*pod_faults.FAULTS, backup.Backup):
-    faults.add(_fault, _fault.__module__)
+def databases_in(module: ModuleType) -> list[type[Database]]:
+    """Returns the databases that a module defines. If it defines only a client, the database gets the name of the file."""
+    found = own_classes(module, Database)
+    if not found and (clients := own_classes(module, Client)):
+        found = [database_of(clients[0], module.__name__.rpartition(".")[2])]
+    return found
+
+
+def database_of(client: type[Client], name: str = "") -> type[Database]:
+    """Returns a subclass of `Database` for a user who has written only a client.
+
+    The client may name a shipped database. Otherwise, the world says where the nodes come from.
+    """
+    base: type[Database] = Database
+    if client.system:
+        try:
+            [base] = databases_in(import_module(f"{SHIPPED}.{client.system}"))
+        except ModuleNotFoundError as missing:
+            raise UsageError(
+                f"{client.__name__} cannot use the system {client.system!r}: {missing}"
+            ) from None
+    doc = client.__doc__ or import_module(client.__module__).__doc__
+    own = {"client": client, "__module__": client.__module__, "__doc__": doc}
+    return type(name or client.__name__, (base,), own)
 
 
 def usual_system(workload: str) -> str:
@@ -78,7 +126,7 @@ def options_of_system(system: str) -> Mapping[str, Option] | None:
     Returns None if the system's plugin is not loaded, or if its driver is not installed.
     """
     try:
-        return SYSTEMS[system].options()
+        return DATABASES[system].options()
     except (KeyError, MissingDriver):
         return None
 
@@ -86,5 +134,5 @@ def options_of_system(system: str) -> Mapping[str, Option] | None:
 def fitting(pairs: Iterable[tuple[str, Any]], system: str, world: str | None) -> tuple[tuple[str, Any], ...]:
     """Returns the options that have an effect in this world."""
     known = options_of_system(system) or {}
-    here = "simulator" if world in (None, "sim") else "real nodes"
+    here = "simulator" if find_world(world or Simulator.name).simulated else "real nodes"
     return tuple(pair for pair in pairs if pair[0] not in known or known[pair[0]].only_in in ("", here))

@@ -1,17 +1,12 @@
-"""Defines the settings that every run has, and exports the exception for users' mistakes."""
+"""Defines the settings that every run has. They are a test as plain data, which files and flags can describe."""
 
-# pyright: reportUnusedImport=false
-
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
-from sunder.harness.common.errors import PLUGGABLE, MachineProblem, UsageError, duration_seconds, nearest, unknown
+from sunder.harness.common.options import Help
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
-from sunder.nemeses.nemesis import families
-
-World = Literal["sim", "docker", "ssh", "vm", "kubernetes"]
 
 IN_KUBERNETES = ("kubernetes", "manifest", "context", "namespace", "service", "operator", "helper_image")
 """The settings that only the world `kubernetes` has."""
@@ -44,9 +39,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         tuple[str, ...], Help("kinds of faults, separated by commas, or none", by_file=True)
     ] = ("partition", "kill", "pause", "clock")
     world: Annotated[
-        World,
+        str,
         Help(
-            "where nodes run: in the simulator, in containers, on your hosts, in containers of an emulated machine, or in pods"
+            "where nodes run: in the simulator, in containers, on your hosts, in containers of an emulated machine, or in pods",
+            by_file=True,
         ),
     ] = "sim"
     hosts: Annotated[
@@ -167,11 +163,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings that a file contained, although only the user may choose them (`configuration.saved`). They have no effect.
     Each has its key and its value as text.
     """
-
-    @property
-    def families(self) -> tuple[str, ...]:
-        """The fault families of the run, including those of a plugin's nemesis."""
-        return families(self.nemesis)
 
     @property
     def title(self) -> str:

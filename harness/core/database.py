@@ -201,3 +201,7 @@ class Database(Declaration):
     def restore(self, cluster: Cluster, backup: Any) -> Any:
         """Replaces all data with the backup. May be called again after an error."""
         raise NotImplementedError
+
+
+System = Database
+"""A second spelling, as in the option `--system`."""

@@ -48,7 +48,11 @@ class Fault:
     @classmethod
     def problem(cls, world: World) -> str:
         """Returns why the fault cannot be injected in this world, or ""."""
-        return "" if cls.world is None or isinstance(world, cls.world) else f"{cls.name} needs --{cls.world.name}"
+        return (
+            ""
+            if cls.world is None or isinstance(world, cls.world)
+            else f"{cls.name} needs --{cls.world.name}"
+        )
 
     def inject(self, cluster: Cluster, node: Node) -> Any:
         """Injects the fault into the node.
@@ -93,5 +97,3 @@ def command_that_heals(name: str, node: Node) -> str | None:
 def with_variables(text: str, node: Node) -> str:
     """Returns a shell command in which $NODE, $ADDRESS and $PORT describe the node."""
     return f"NODE={shlex.quote(node.name)} ADDRESS={node.address} PORT={node.port}; {text}"
-
-

@@ -1,10 +1,7 @@
-"""What a user's database guarantees, in the form that checkers judge."""
+"""What a database guarantees, in the form that checkers judge."""
 
 from __future__ import annotations
 
-from sunder.harness.core.client import takes
-from sunder.workloads.workload import Workload
-from sunder.workloads.several import parts_of
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
@@ -24,9 +21,11 @@ from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.common.errors import duration_seconds
+from sunder.harness.core.client import takes
 from sunder.harness.core.properties import properties_of
 from sunder.nemeses.fault import FAMILIES, FAMILY
-from sunder.workloads.several import Several
+from sunder.workloads.several import Several, parts_of
+from sunder.workloads.workload import Workload
 
 if TYPE_CHECKING:
     from sunder.harness.core.database import Database
@@ -57,16 +56,16 @@ SYNONYMS = {
 
 
 def derive(database: Database, workload: Workload) -> dict[str, Any]:
-    """Returns the promises that checkers judge. Raises ValueError if the promise for this workload is not valid."""
+    """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
     if isinstance(workload, Several):
         several = [pair for part in workload.parts for pair in derive(database, part).items()]
-        return dict(several) | {checker: terms for checker, terms in several if terms}
+        return dict(several) | {checker: parameters for checker, parameters in several if parameters}
     found: dict[str, Any] = {
         "availability": True,
         "formation": True,
         **of_nodes(database, database.test.families),
     }
-    found |= _convergence(database, workload, promised=database.replicas_agree)
+    found |= _convergence(database, workload, guaranteed=database.replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
     for name, each in properties_of(database.client_type()).items():
         kinds.setdefault(each.kind, {})[name] = each.description
@@ -76,17 +75,17 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
         return found | {"linearizability": {"model": workload.name}}
     if workload.name in REGISTERS and not isinstance(database.levels().get(workload.name), dict | bool):
         return found | _register(database, workload)
-    checker = PROMISED.get(workload.name, workload.checkers[0])
-    found[checker] = _terms(database, workload, checker)
+    checker = CHECKER_OF.get(workload.name, workload.checkers[0])
+    found[checker] = _build_guarantee(database, workload, checker)
     if workload.name == "set" and database.levels().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
 
 
 def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
-    """Returns what every system promises about its processes and logs in a run with these faults."""
+    """Returns what every system guarantees about its processes and logs in a run with these faults."""
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
-    terms = CrashGuarantee(
+    parameters = CrashGuarantee(
         expected=tuple(each for each in database.expected_exits if each.fault in families),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
@@ -127,8 +126,10 @@ def compares_replicas(database: Database, workload: Workload) -> bool:
     return any(part.name not in MODELS and part.final_f in WHOLE_READS for part in parts)
 
 
-def _convergence(database: Database, workload: Workload, *, promised: bool, seconds_max: float | None = None) -> dict[str, Any]:
-    """Returns the guarantee for `convergence`. Without a promise or a limit, differences are only measured."""
+def _convergence(
+    database: Database, workload: Workload, *, guaranteed: bool, seconds_max: float | None = None
+) -> dict[str, Any]:
+    """Returns the guarantee for `convergence`. Without a guarantee or a limit, differences are only measured."""
     seconds_max = database.test.convergence_max_seconds or seconds_max
     if not compares_replicas(database, workload):
         return {}
@@ -137,7 +138,7 @@ def _convergence(database: Database, workload: Workload, *, promised: bool, seco
 
 
 def _register(database: Database, workload: Workload) -> dict[str, Any]:
-    """Returns the guarantees of a register. Raises ValueError if its promise is not valid."""
+    """Returns the guarantees of a register. Raises ValueError if its guarantee is not valid."""
     siblings = takes(database.client_type(), "write", "context")
     given = database.levels().get(workload.name, "eventual" if siblings else "linearizable")
     levels, seconds_max = register_levels(given)
@@ -149,7 +150,7 @@ def _register(database: Database, workload: Workload) -> dict[str, Any]:
             "guarantee `eventual`, and perhaps `session`"
         )
     converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
-    found = _convergence(database, workload, promised=converges, seconds_max=seconds_max)
+    found = _convergence(database, workload, guaranteed=converges, seconds_max=seconds_max)
     if levels & {"regular", "linearizable"}:
         found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
     if levels & {"sequential", "ordered-sequential"}:
@@ -197,8 +198,8 @@ def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
     return levels, seconds_max
 
 
-def _terms(database: Database, workload: Workload, checker: str) -> Any:
-    # If the user has declared no promise, reads of counters and banks may be stale, but one order of all operations
+def _build_guarantee(database: Database, workload: Workload, checker: str) -> Any:
+    # If the user has declared no guarantee, reads of counters and banks may be stale, but one order of all operations
     # must explain all results.
     usual = "ordered-sequential" if checker in ("counter", "bank") else True
     given = database.levels().get(workload.name, usual)
@@ -208,9 +209,7 @@ def _terms(database: Database, workload: Workload, checker: str) -> Any:
     parameters = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
     if database.lacks_guarantee(workload.name):
-        level = (
-            f'add `promises = {{"{workload.name}": LEVEL}}` to a class derived from sunder.Database'
-        )
+        level = f'add `guarantees = {{"{workload.name}": LEVEL}}` to a class derived from sunder.Database'
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
     if parameters is False:
         raise ValueError(

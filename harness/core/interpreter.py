@@ -15,10 +15,9 @@ import traceback
 from dataclasses import dataclass
 from typing import Any
 
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.client import describe
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import World
+from sunder.harness.core.world import RunningWorld
 from sunder.history.generator import (
     NEMESIS_THREAD,
     NEVER,
@@ -63,7 +62,7 @@ class Interpreter:
     their own limit, `nemesis_grace_ns`, because starting a node takes longer.
     """
 
-    world: World
+    world: RunningWorld
     generator: Generator
     invokers: Invokers
     nemesis: Invoker

@@ -9,7 +9,6 @@ Real nodes may need long to restart or to join. The plan does not wait for them 
 
 import asyncio
 from collections.abc import Sequence
-
 from typing import Any, Literal, cast
 
 import msgspec
@@ -116,7 +115,9 @@ class Nemesis:
         for left in self.planned[self._invoked :]:
             if isinstance(left.fault, Disruption):
                 value = {"at_ns": left.time, **msgspec.to_builtins(left.fault)}
-                self._recorder.event(Op(NEMESIS, "info", LEFT_OUT, None, value, meta={"family": left.fault.family}))
+                self._recorder.event(
+                    Op(NEMESIS, "info", LEFT_OUT, None, value, meta={"family": left.fault.family})
+                )
 
     def active_families(self) -> set[str]:
         """Returns the families of the faults that have not been healed."""

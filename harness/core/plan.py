@@ -1,6 +1,5 @@
 """Plans the faults of a test from its seed."""
 
-from sunder.nemeses.target import nodes_in
 from collections.abc import Iterable, Iterator
 
 from sunder.harness.common.draws import Draws
@@ -8,6 +7,7 @@ from sunder.harness.core.test import Test
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.plan import Scope, budget, creeping, parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
+from sunder.nemeses.target import nodes_in
 
 FOREVER = 1e9
 """A time in seconds that no run reaches."""

@@ -28,7 +28,9 @@ def run(
     began = perf_counter()
 
     def record_here() -> Recorded:
-        cluster = Cluster.open(replace(test), folder)  # with a new copy of the database, whose hooks may keep state
+        cluster = Cluster.open(
+            replace(test), folder
+        )  # with a new copy of the database, whose hooks may keep state
         return open_session(cluster, folder, progress).record(run_phases)
 
     recorded = test.world.record(test, folder, progress, record_here)

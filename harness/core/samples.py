@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.world import Unsupported, World
+from sunder.harness.core.world import RunningWorld, Unsupported
 from sunder.history import limits
 from sunder.history.journal import UNDECODABLE
 
@@ -39,7 +39,7 @@ def parse_metrics(page: bytes) -> dict[str, float]:
     return values
 
 
-async def collect(world: World, node: str, take: Callable[[Sample], None]) -> None:
+async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None]) -> None:
     """Samples the metrics of a node until the task is cancelled. Does nothing if the system has no metrics."""
     due_ns = world.now_ns()
     while True:

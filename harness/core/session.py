@@ -73,7 +73,11 @@ class Session:
             connection = self.cluster.open_connection(workload.name, node, str(process))
             return workload.invoker(connection, process, options or self.test.load)
 
-        return SeveralInvoker(self.workload, connect) if isinstance(self.workload, Several) else connect(self.workload)
+        return (
+            SeveralInvoker(self.workload, connect)
+            if isinstance(self.workload, Several)
+            else connect(self.workload)
+        )
 
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:

@@ -1,14 +1,13 @@
 """Finds out which nodes a target such as `leader` or `primaries of k0` stands for."""
 
-from sunder.harness.core.inspector import Inspector
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from sunder.checkers.health.faults import UNAIMED
-from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import World
+from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.world import RunningWorld
 from sunder.nemeses.draw import Draw, shuffled
-from sunder.nemeses.fault import Disruption, Fault, undo
+from sunder.nemeses.fault import Action, Disruption, undo
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolved
 
@@ -22,7 +21,7 @@ class Targets:
     Asks the system regularly in advance, so that faults need not wait for an answer.
     """
 
-    world: World
+    world: RunningWorld
     draw: Draw
     inspector: Inspector
     planned: Collection[TimedFault] = ()
@@ -36,7 +35,7 @@ class Targets:
         )
         self.replicas: dict[str, tuple[str, ...]] = {}
         """Maps each target such as `primaries of k0` to the key's replicas, as a node last reported them."""
-        self._heals: dict[Fault, list[Fault]] = {}
+        self._heals: dict[Action, list[Action]] = {}
         """Maps each planned heal of a target to the heals that are really needed, the oldest first.
 
         For example, a plan pauses `leader` and later resumes `leader`. If n2 was paused, the run must resume n2, even
@@ -44,7 +43,7 @@ class Targets:
         """
         self._aimed = 0
 
-    def resolve(self, fault: Fault) -> tuple[Fault, str]:
+    def resolve(self, fault: Action) -> tuple[Action, str]:
         """Replaces targets such as `leader` with nodes. Returns the new fault, and a description of the targets.
 
         A heal gets the nodes of the fault that it heals. If the leader is unknown, the fault hits a random node. If the

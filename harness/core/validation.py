@@ -84,7 +84,9 @@ def _of_faults(test: Test) -> Iterator[str]:
                 )
     if world.nodes == 1 and {"partition", "network"} & families:
         yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
-    if "membership" in families and not (database.defines("join") or world.spares or world.nodes > MEMBERS_MIN):
+    if "membership" in families and not (
+        database.defines("join") or world.spares or world.nodes > MEMBERS_MIN
+    ):
         yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
     if test.script is not None and (test.swarm or test.creeping_rot):
         yield "the schedule in `faults` sets the time of every fault: leave swarm and creeping-rot out"

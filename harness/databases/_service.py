@@ -1,9 +1,6 @@
 """What the cloud services have in common: how clients reach them, and where their emulators run."""
 
-import time
 from pathlib import Path
-
-from msgspec.structs import replace
 
 import sunder
 
@@ -22,7 +19,7 @@ LogLevel Warning
 OWN_NODES = "faults can affect only the network path to a cloud service, not its machines"
 
 
-class Service(sunder.System):
+class Service(sunder.Database):
     """A cloud service. Its clients connect through the nodes, which are HTTP proxies.
 
     Only the first node connects to the service. The other nodes forward all requests to the first node. If a partition

@@ -23,7 +23,7 @@ MANAGEMENT = " ".join(
 """The options with which Cassandra accepts the commands of `nodetool`."""
 
 
-class Cassandra(sunder.System):
+class Cassandra(sunder.Database):
     packages = ("org.apache.cassandra:cassandra-all:5.0.9",)
     port = 9042
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)

@@ -13,7 +13,7 @@ CERTAIN = (3, 7, 12, 16)
 effect."""
 
 
-class Etcd(sunder.System):
+class Etcd(sunder.Database):
     packages = ("etcd-server", "etcd-client")
     port = 2379
     expected_exits = (

@@ -35,7 +35,7 @@ while sleep 5; do
 done"""
 
 
-class Galera(sunder.System):
+class Galera(sunder.Database):
     packages = ("mariadb-server", "galera-4", "rsync")
     port = 3306
     # A node that starts gives up if it finds no majority within 30 s, or loses the node whose data it copies.

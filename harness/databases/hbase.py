@@ -70,7 +70,7 @@ ABORTS = (
 """The reasons that a server logs if it has lost ZooKeeper or its log on HDFS."""
 
 
-class Hbase(sunder.System):
+class Hbase(sunder.Database):
     packages = (
         "openjdk-17-jre-headless",
         "socat",

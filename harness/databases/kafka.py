@@ -25,7 +25,7 @@ DISK = "c3VuZGVyLWRpc2st"
 """Kafka identifies each disk by an id. On the nodes that form the cluster, the ids begin with this text."""
 
 
-class Kafka(sunder.System):
+class Kafka(sunder.Database):
     packages = (
         "org.apache.kafka:kafka_2.13:4.4.0",
         "org.apache.kafka:kafka-tools:4.4.0",

@@ -13,7 +13,7 @@ ONCE = {"allow_reconnect": False, "max_reconnect_attempts": 1, "reconnect_time_w
 """Makes the driver report soon that a server is dead. By default, it tries to connect for two minutes."""
 
 
-class Nats(sunder.System):
+class Nats(sunder.Database):
     packages = ("nats-server",)
     port = 4222
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)

@@ -30,7 +30,7 @@ postgresql:
 """
 
 
-class Patroni(sunder.System):
+class Patroni(sunder.Database):
     packages = ("postgresql", "patroni", "etcd-server", "python3-etcd")
     port = 5432
     excluded_faults = {

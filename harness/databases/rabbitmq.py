@@ -8,7 +8,7 @@ from pika.exceptions import NackError, UnroutableError
 import sunder
 
 
-class Rabbitmq(sunder.System):
+class Rabbitmq(sunder.Database):
     packages = ("rabbitmq-server",)
     port = 5672
     expected_exits = (sunder.ExpectedExit("disk-full", "enospc"),)

@@ -17,7 +17,7 @@ return 1"""
 """A script that replaces the old value with the new one, unless another write came first."""
 
 
-class Redis(sunder.System):
+class Redis(sunder.Database):
     packages = ("redis-server",)
     port = 6379
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)

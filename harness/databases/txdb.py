@@ -121,16 +121,16 @@ class Txdb(Database, Simulated):
         return terms[max(terms)] if terms else ""
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        promised = self.settings.promised_isolation
-        level = self.settings.isolation if promised == "same" else promised
-        promises = {
+        guaranteed = self.settings.guaranteed_isolation
+        level = self.settings.isolation if guaranteed == "same" else guaranteed
+        guarantees = {
             "availability": True,
             **of_nodes(self, ()),
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
         judging = workload.checkers
-        return {name: terms for name, terms in promises.items() if name in (*judging, *also_read(judging))}
+        return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
 
 
 class TxdbClient(Client):

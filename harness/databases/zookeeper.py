@@ -9,7 +9,7 @@ from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
 import sunder
 
 
-class Zookeeper(sunder.System):
+class Zookeeper(sunder.Database):
     packages = ("zookeeper",)
     port = 2181
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)

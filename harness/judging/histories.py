@@ -17,8 +17,6 @@ from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
-from sunder.checkers.verdict import Valid, guaranteed
-from sunder.harness.common.errors import UsageError, unknown
 from sunder.checkers.verdict import Valid, Verdict, guaranteed
 from sunder.harness.common.errors import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts

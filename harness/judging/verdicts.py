@@ -16,7 +16,7 @@ from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, de
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.common.errors import unknown
 from sunder.history.history import History
-from sunder.history.op import BUILT_IN, FAILURE, NEMESIS, Header
+from sunder.history.op import FAILURE, NEMESIS, Header
 
 NOT_CHOSEN = "--checkers leaves it out"
 
@@ -124,7 +124,7 @@ def _suited(header: Header) -> list[str]:
     from sunder.workloads.pass_through import PassThrough
 
     workload = WORKLOADS.get(header.workload)
-    built_in = header.system == BUILT_IN
+    built_in = header.has_quorums
     if workload is None:
         listed = [*registry.GUARANTEES, *(name for name in registry.CHECKERS if name in header.guarantees)]
     else:

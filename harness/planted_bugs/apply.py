@@ -10,8 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import MachineProblem
 
 PACKAGES = ("store", "workloads")
 """The packages that are copied. Planted bugs may change only these."""

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
 from sunder.harness.config import plugins
+from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
 

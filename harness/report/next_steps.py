@@ -8,9 +8,9 @@ from pathlib import Path
 
 import msgspec
 
+from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
-from sunder.harness.config import configuration, plugins
 
 REGRESSIONS = "tests/regressions"
 

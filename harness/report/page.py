@@ -9,6 +9,8 @@ from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import REPEATABLE
+from sunder.harness.core.logs import log_lines
+from sunder.harness.core.samples import Sample
 from sunder.harness.report import agreement, client_operations, costs, coverage, sections
 from sunder.harness.report.charts import fault_spans, metrics
 from sunder.harness.report.markup import Content, Markup, el, join
@@ -25,8 +27,6 @@ from sunder.harness.report.parts import (
 from sunder.harness.report.results import Results
 from sunder.harness.report.run_data import RunData
 from sunder.harness.report.wording import count, duration, listed, mapping, plain, seconds
-from sunder.harness.core.logs import log_lines
-from sunder.harness.core.samples import Sample
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE, Header
 
@@ -130,7 +130,7 @@ def _verdict(
     if results.verdict is Valid.INVALID and broken:
         result = _short(broken[0].anomalies[0])
     # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
-    chosen = {} if header.world == "sim" else mapping(header.config.get("options"))
+    chosen = {} if header.simulated else mapping(header.config.get("options"))
     options = ", ".join(f"{name}={value}" for name, value in chosen.items())
     about: dict[str, Content] = {
         "workload": header.workload or "—",

@@ -15,15 +15,15 @@ from pathlib import Path
 from typing import Any
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import samples
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.judging import run_files
+from sunder.harness.report import environment as surroundings
 from sunder.harness.report import next_steps, results
 from sunder.harness.report.page import render
-from sunder.harness.config import configuration, plugins
-from sunder.harness.report import environment as surroundings
-from sunder.harness.core.outcome import Outcome
-from sunder.harness.core import samples
 from sunder.history.history import History
 from sunder.nemeses import schedule as schedules
 

@@ -12,11 +12,11 @@ import msgspec
 from sunder.checkers.obligations import LOSSES, Decision, Obligation
 from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import LOST, PRECEDENCE, Anomaly, Valid, Verdict
-from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging import run_files
 from sunder.history import limits
 from sunder.history.op import Header
 

@@ -13,6 +13,8 @@ from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.common import yaml_text
+from sunder.harness.core.logs import log_lines
+from sunder.harness.core.logs.log_lines import Logs
 from sunder.harness.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
 from sunder.harness.report.charts.fault_spans import FaultSpan
 from sunder.harness.report.markup import Content, Markup, el, join
@@ -28,8 +30,6 @@ from sunder.harness.report.parts import (
 )
 from sunder.harness.report.run_data import RunData
 from sunder.harness.report.wording import count, cut, duration, items, mapping, seconds
-from sunder.harness.core.logs import log_lines
-from sunder.harness.core.logs.log_lines import Logs
 from sunder.harness.worlds.kubernetes import EVENT, OPERATOR
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
 from sunder.harness.core import samples
+from sunder.harness.judging import run_files
 
 NEEDED = (run_files.HISTORY, run_files.SCHEDULE, run_files.RESULTS, run_files.SETTINGS)
 PARTS = (*NEEDED, run_files.ENVIRONMENT, run_files.REPORT, run_files.FAULTS, samples.FILE)

@@ -19,12 +19,12 @@ import msgspec
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.settings import Settings
 from sunder.harness.common import processes
 from sunder.harness.common.child import Child, serve_parent
-from sunder.harness.planted_bugs import apply
 from sunder.harness.config import plugins
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.outcome import Outcome
+from sunder.harness.planted_bugs import apply
 
 SAME = "same"
 EXCERPT_CHARACTERS = 160

@@ -6,16 +6,16 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
 from sunder.harness.report import next_steps, results
 from sunder.harness.reproduce import confidence
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import ineffective_faults
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.reproduce.smallest import WHERE
-from sunder.harness.config import configuration, plugins
 from sunder.nemeses.schedule import Schedule
 
 TEST = '''\

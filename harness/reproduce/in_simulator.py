@@ -10,14 +10,14 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import Settings
 from sunder.harness.common import screen
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, failures
-from sunder.harness.reproduce.shrinking import Judged, Minimiser, Shrunk, guesses
-from sunder.harness.core import runner
 from sunder.harness.reproduce.reseeding import variant
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.reproduce.shrinking import Judged, Minimiser, Shrunk, guesses
 from sunder.nemeses.schedule import Schedule
 
 VARIANTS_MAX = 8
@@ -42,7 +42,7 @@ class CandidateTest(msgspec.Struct, frozen=True):
     lean: bool
 
     def judge(self, candidate: Schedule) -> Judged:
-        outcome = runner.run(self.settings, candidate, lean=self.lean)
+        outcome = run_settings(self.settings, candidate, lean=self.lean)
         return Judged(same=self.wanted in failures(outcome), message=difference(outcome, self.wanted))
 
 
@@ -73,7 +73,7 @@ def shrink(source: Input, settings: Settings, wanted: Sequence[Failure], budget_
     message = ""
     for number in range(VARIANTS_MAX if source.settings.world != "sim" else 1):
         schedule = variant(source.schedule, "sim", number)
-        first = runner.run(settings, schedule)
+        first = run_settings(settings, schedule)
         message = first.message
         failure = _most_similar(failures(first), wanted)
         if failure is not None and (shrunk := _smallest(source, settings, schedule, failure, until)):
@@ -107,7 +107,7 @@ def _smallest(
                 until=until,
                 tell=tell,
             ).run()
-        last = runner.run(settings, shrunk.schedule)
+        last = run_settings(settings, shrunk.schedule)
         executions += shrunk.attempts + 1
         fails = failure in failures(last)
         if fails or shrunk.interrupted:

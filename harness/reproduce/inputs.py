@@ -5,23 +5,26 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Mapping
+from itertools import chain
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
 
 from sunder.checkers.verdict import Anomaly, Verdict
-from sunder.harness.config.settings import IN_KUBERNETES, Settings
 from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.configuration import read as read_settings
+from sunder.harness.config.configuration import settings_of as settings_from
+from sunder.harness.config.objects import make_test, world_settings
+from sunder.harness.config.registry import WORLDS
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.plan import families_in
+from sunder.harness.core.test import Test
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
 from sunder.harness.reproduce import capsule
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.configuration import read as read_settings
-from sunder.harness.config.configuration import settings_of as settings_from
-from sunder.harness.core.plan import node_names, spare_names, with_constants_of, with_families_of
-from sunder.harness.config.registry import SYSTEMS
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import Malformed
@@ -30,7 +33,6 @@ from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
 from sunder.nemeses.target import nodes_in
-from sunder.workloads import WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Workload
 
@@ -140,22 +142,23 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     if the schedule cannot be run, for example because it names an unknown node.
     """
     configuration.must_exist("world", world)
-    if world == "sim" and (problem := configuration.not_simulated(source.settings)):
-        raise UsageError(problem)
     given = read_settings(own)
     held = dict(source.settings.withheld)
-    unused = {"sim": held.keys(), "docker": {"hosts", *IN_KUBERNETES}}.get(world, set[str]())
+    of_worlds = {setting for each in WORLDS.values() for setting in world_settings(each)}
+    unused = held.keys() if WORLDS[world].simulated else of_worlds - world_settings(WORLDS[world]).keys()
     if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
         raise configuration.must_repeat(source.name, missing)
     settings = settings_from(
         configuration.merged(configuration.values(source.settings), {**given, "world": world})
     )
     configuration.check_names(settings)
-    for problem in configuration.problems_on_this_machine(settings):
+    configuration.check_world_settings(settings)
+    test = make_test(settings, source.schedule)
+    for problem in chain(test.world.problems(test), test.world.missing(test.database)):
         raise UsageError(problem)
-    for problem in SYSTEMS[settings.system](with_constants_of(settings, source.schedule)).problems():
+    for problem in test.database.problems():
         raise UsageError(f"{source.name}: {problem}")
-    check_schedule(source.name, source.schedule, settings)
+    check_schedule(source.name, source.schedule, test)
     return settings
 
 
@@ -242,6 +245,15 @@ def settings_of(schedule: Schedule) -> Settings:
     return with_families_of(settings, schedule)
 
 
+def with_families_of(settings: Settings, schedule: Schedule) -> Settings:
+    """Adds the fault families of a schedule to the settings, so that the run heals and judges these faults too.
+
+    The settings lack some of these families if users have added faults to the schedule by hand.
+    """
+    more = sorted(families_in(schedule.faults) - set(settings.nemesis))
+    return msgspec.structs.replace(settings, nemesis=(*settings.nemesis, *more)) if more else settings
+
+
 # Checking schedules, which users may have written by hand
 
 
@@ -255,13 +267,12 @@ class _CartMeta(_Meta, kw_only=True):
     id: int
 
 
-def check_schedule(name: str, schedule: Schedule, settings: Settings) -> None:
+def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
     """Raises UsageError for the first operation or fault that cannot be run. `name` is the schedule's name in the message."""
-    workload = WORKLOADS[settings.workload]
+    workload, nodes = test.workload, test.nodes
     for i, op in enumerate(schedule.ops):
         if wrong := _wrong_operation(op, workload):
             raise UsageError(f"{name}: operation {i}: {wrong}")
-    nodes = (*node_names(settings), *spare_names(settings))
     for i, fault in enumerate(schedule.faults):
         for node in nodes_in(fault.fault):
             if node not in nodes:

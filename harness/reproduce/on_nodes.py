@@ -14,16 +14,16 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.config.settings import REPEATABLE, Settings
 from sunder.harness.common import screen
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.report.results import lasting_kind
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, failures
 from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
-from sunder.harness.core import runner
-from sunder.harness.core.outcome import Outcome
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
 
@@ -64,7 +64,7 @@ class Attempts:
         self.count += 1
         self._show(lambda: f"attempt {self.count}: {self.doing}")
         repeated = rounds.repeated(schedule, self.settings.world)
-        outcome = runner.run(self.settings, repeated, lean=not schedule.end and not complete)
+        outcome = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
         # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
         same = self.wanted[:2] in {failure[:2] for failure in failures(outcome)}
         if same:

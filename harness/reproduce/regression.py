@@ -8,10 +8,10 @@ from unittest import SkipTest
 import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect
-from sunder.harness.reproduce import inputs, rounds
-from sunder.harness.core import runner
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.plugins import load, load_all
 from sunder.harness.core.outcome import Outcome
+from sunder.harness.reproduce import inputs, rounds
 from sunder.nemeses.fault import FAMILY_OF
 
 Failure = tuple[str, str, Any]
@@ -59,7 +59,7 @@ def replay(
     repeated = rounds.repeated(source.schedule, world)
     outcomes: list[Outcome] = []
     while len(outcomes) < times and not (outcomes and failures(outcomes[-1])):
-        outcomes.append(runner.run(settings, repeated))
+        outcomes.append(run_settings(settings, repeated))
     failed = [outcome for outcome in outcomes if failures(outcome)]
     idle = {
         f"fault {number}, a {name}": None

@@ -7,7 +7,7 @@
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import msgspec
 
@@ -15,9 +15,6 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import REPEATABLE, SEED_MAX, Settings
 from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.schedule import Schedule
-
-FOREVER = 1e9
-"""A time in seconds that no run reaches."""
 
 
 def variant(schedule: Schedule, world: str, number: int) -> Schedule:
@@ -33,21 +30,6 @@ def branch(settings: Settings, seconds: float, seed: int) -> Settings:
     """Returns the settings of a run that is the same up to this time, and then continues with another seed."""
     earlier = [part for part in settings.reseed or () if part[0] < seconds]
     return msgspec.structs.replace(settings, reseed=(*earlier, (seconds, seed)))
-
-
-def seeds(
-    settings: Settings, schedule: Schedule | None = None, stop_seconds: float = FOREVER
-) -> Iterator[tuple[int | None, float]]:
-    """Yields the seeds of a run up to `stop_seconds`, each with the time in seconds at which the next one replaces it.
-
-    A schedule already contains the operations of all seeds, so its replay has only one seed.
-    """
-    seed = settings.seed
-    for seconds, later in (settings.reseed or ()) if schedule is None else ():
-        if seconds < stop_seconds:
-            yield seed, seconds
-            seed = later
-    yield seed, stop_seconds
 
 
 class RareMoments:

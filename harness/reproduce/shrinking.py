@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.regression import Failure
 from sunder.harness.core.outcome import Outcome
 from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.regression import Failure
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import Disruption, Rollback
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp

@@ -4,13 +4,14 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from sunder.harness.config.settings import REPEATABLE, Settings
 from sunder.harness.common import screen
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import DATABASES, fitting
+from sunder.harness.config.settings import REPEATABLE, Settings
 from sunder.harness.reproduce import in_simulator, inputs, on_nodes
 from sunder.harness.reproduce.regression import Failure
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.config import configuration
-from sunder.harness.config.registry import fitting
+from sunder.harness.worlds.simulator.world import needs_real_nodes
 
 WHERE = {
     "sim": "in the simulator",
@@ -37,7 +38,7 @@ def shrink(
     further attempt starts.
     """
     end = time.monotonic() + budget_seconds
-    if world in (None, "sim") and not configuration.not_simulated(source.settings):
+    if world in (None, "sim") and not needs_real_nodes(DATABASES[source.settings.system]):
         # Leave out options that the simulator does not have, such as `upgrade_to`.
         given = configuration.read(own).get("options", ())
         here = {"runs": own.get("runs"), "options": dict(fitting(given, source.settings.system, "sim"))}

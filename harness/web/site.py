@@ -21,15 +21,15 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging import run_files
 from sunder.harness.report import lists, results
 from sunder.harness.report.markup import Markup, el, join
 from sunder.harness.report.parts import command_box
 from sunder.harness.report.wording import mapping
-from sunder.harness.config import configuration
 from sunder.history import limits
 
 HEADERS = {

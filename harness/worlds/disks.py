@@ -29,9 +29,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sunder.harness.common.errors import MachineProblem
+from sunder.harness.common.tasks import from_each
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.processes import Controlled
-from sunder.harness.common.tasks import from_each
 from sunder.nemeses import fault as faults
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence

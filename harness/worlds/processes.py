@@ -5,16 +5,16 @@ Each world implements `Controlled`, which starts a node's process, sends it sign
 
 from __future__ import annotations
 
-from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.world import State
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Protocol, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import ClassVar, Literal, Protocol
 
 import msgspec
 
 from sunder.harness.common.errors import MachineProblem
+from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.world import State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence
@@ -279,5 +279,3 @@ async def _take_turns(node: Controlled, share: float) -> None:
 def _hits(nodes: Sequence[Controlled]) -> int | None:
     counted = [hits for node in nodes if (hits := node.hits()) is not None]
     return sum(counted) if counted else None
-
-

@@ -72,7 +72,9 @@ class RealWorld(World):
         for option in ("release", "upgrade_to"):
             if (folder := getattr(database, option)) and not Path(folder).is_dir():
                 yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
-        if "membership" in test.families and not (self.starts_programs(database) and (database.data or not database.image)):
+        if "membership" in test.families and not (
+            self.starts_programs(database) and (database.data or not database.image)
+        ):
             yield (
                 "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
                 f"add them to {name}, or leave out membership"

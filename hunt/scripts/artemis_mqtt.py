@@ -47,7 +47,7 @@ PRIMARY = "<primary><check-for-active-server>true</check-for-active-server></pri
 BACKUP = "<backup><allow-failback>true</allow-failback><restart-backup>true</restart-backup></backup>"
 
 
-class ArtemisMqtt(sunder.System):
+class ArtemisMqtt(sunder.Database):
     """One broker, or a primary and its backup."""
 
     packages = (

@@ -66,7 +66,7 @@ CACHE = """<bean class="org.apache.ignite.configuration.CacheConfiguration">
 VALIDATOR = """<property name="topologyValidator"><bean class="org.apache.ignite.topology.MdcTopologyValidator">{}</bean></property>"""
 
 
-class Ignite(sunder.System):
+class Ignite(sunder.Database):
     packages = ("org.apache.ignite:ignite-spring:2.18.0",)
     port = 10800
     start_seconds = restart_seconds = 90

@@ -11,7 +11,7 @@ pb, rpc = grpc.protos_and_services("kine.proto")
 MOD = 2
 
 
-class Kine(sunder.System):
+class Kine(sunder.Database):
     """n1 runs the PostgreSQL server that all nodes use."""
 
     packages = ("postgresql",)

@@ -10,7 +10,7 @@ import sunder
 ALREADY_INITIALIZED = 23
 
 
-class MongoTransactions(sunder.System):
+class MongoTransactions(sunder.Database):
     packages = ("libcurl4",)
     port = 27017
     guarantees = {"append": "snapshot-isolation"}

@@ -12,7 +12,7 @@ import sunder
 ANONYMOUS = {"identities": [{"name": "anonymous", "actions": ["Admin", "Read", "Write", "List", "Tagging"]}]}
 
 
-class SeaweedFS(sunder.System):
+class SeaweedFS(sunder.Database):
     packages = ("ca-certificates", "etcd-client", "etcd-server")
     port = 8333
     start_seconds = restart_seconds = 60

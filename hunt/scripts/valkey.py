@@ -19,7 +19,7 @@ def connect(address, port):
     return redis.Redis(address, port, socket_timeout=2, retry=Retry(NoBackoff(), 0))
 
 
-class Valkey(sunder.System):
+class Valkey(sunder.Database):
     packages = ("redis-server",)  # replaced by the release
     port = 6379
 

@@ -7,7 +7,7 @@ import requests
 import sunder
 
 
-class Weaviate(sunder.System):
+class Weaviate(sunder.Database):
     packages = ("ca-certificates",)
     port = 8080
     start_seconds = restart_seconds = 60

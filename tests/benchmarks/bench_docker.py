@@ -25,7 +25,7 @@ from containers import contained
 from sunder.harness.worlds.containers.engine import engine
 from sunder.harness.worlds.containers.image import current
 from sunder.harness.worlds.nodes.world import NodesWorld
-from sunder.nemeses.fault import Fault, HealPartition, Kill, Partition, Pause, Restart, Resume
+from sunder.nemeses.fault import Action, HealPartition, Kill, Partition, Pause, Restart, Resume
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 HALVES = tuple((a, b) for a in NODES for b in NODES if (a in NODES[:2]) != (b in NODES[:2]))
@@ -46,7 +46,7 @@ class Times:
         yield
         self._seen.setdefault(what, []).append((time.perf_counter() - began) * 1000)
 
-    async def inject(self, what: str, world: NodesWorld, fault: Fault) -> None:
+    async def inject(self, what: str, world: NodesWorld, fault: Action) -> None:
         with self.of(what):
             evidence = await world.inject(fault)
         assert evidence.verified, evidence

@@ -19,7 +19,7 @@ from unittest import mock
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from sunder.harness.core.samples import parse_metrics
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store.config import Config
 from sunder.store.metrics import Latencies, Metrics
 from sunder.store.node import Node

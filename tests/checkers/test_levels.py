@@ -31,7 +31,7 @@ class Keeping(sunder.Client):
 
 def guarantees(guarantee: Any, client: type[sunder.Client] = Plain) -> dict[str, Any]:
     described = {"client": client, "guarantees": {"register": guarantee} if guarantee else {}}
-    system: Any = type("Toy", (sunder.System,), described)
+    system: Any = type("Toy", (sunder.Database,), described)
     return system(Settings(workload="register")).build_guarantees()
 
 

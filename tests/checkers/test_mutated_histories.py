@@ -11,8 +11,8 @@ from mutations import MUTATIONS, Mutation
 
 from sunder.checkers import registry
 from sunder.checkers.verdict import Valid
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.history.history import History
 
 SETTINGS: dict[str, dict[str, Any]] = {

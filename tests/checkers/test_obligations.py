@@ -10,8 +10,8 @@ from commands import command
 import sunder
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -153,7 +153,7 @@ def test_a_waiver_with_an_unknown_name_is_refused() -> None:
 def test_no_shipped_database_waives_anything() -> None:
     sources = (Path(sunder.__file__).parent / "harness/systems").rglob("*.py")
     assert [path.name for path in sources if "    waived =" in path.read_text()] == []
-    assert not SYSTEMS["dynamo"].waived
+    assert not DATABASES["dynamo"].waived
 
 
 def of_run(*operations: str, **guarantees: object) -> str:
@@ -210,7 +210,7 @@ def test_a_commit_that_nobody_overwrote_must_stay_at_every_level(left: str, verd
 def test_a_guarantee_means_what_it_says(
     workload: str, guarantee: object, terms: dict[str, str] | None
 ) -> None:
-    class Mine(sunder.System):
+    class Mine(sunder.Database):
         client, guarantees = sunder.Client, {workload: guarantee}
 
     if terms is None:

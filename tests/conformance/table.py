@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple, get_args
 
 from sunder.harness.config.settings import World
-from sunder.nemeses.fault import FAMILIES, FAMILY_OF, Fault
+from sunder.nemeses.fault import FAMILIES, FAMILY_OF, Action
 
 HERE = Path(__file__).parent
 PAGE = HERE.parents[1] / "docs" / "reference" / "conformance.md"
@@ -59,7 +59,7 @@ def _proven(decorator: ast.expr) -> list[str]:
 
 def tags() -> list[str]:
     """All faults that worlds can inject, ordered by family."""
-    union = [str(each.__struct_config__.tag) for each in get_args(Fault)]
+    union = [str(each.__struct_config__.tag) for each in get_args(Action)]
     return sorted((tag for tag in union if tag not in OTHERS), key=lambda tag: _rank(tag, union))
 
 

@@ -13,9 +13,9 @@ from ssh_hosts import Hosts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
-from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
+from sunder.harness.planted_bugs.catalog import MUTANTS
 
 pytestmark = pytest.mark.docker
 

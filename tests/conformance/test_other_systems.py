@@ -11,8 +11,8 @@ from ssh_hosts import Hosts
 from sunder.checkers.health.faults import evidence
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]

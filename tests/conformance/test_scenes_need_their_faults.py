@@ -18,7 +18,7 @@ from table import scenes
 from worlds import NODES
 
 from sunder.harness.databases.dynamo.membership import RingNemesis
-from sunder.nemeses.fault import Evidence, Fault
+from sunder.nemeses.fault import Action, Evidence
 
 Scene = Callable[[Cluster], Awaitable[None]]
 
@@ -42,7 +42,7 @@ class WitnessText:
     def lie(self) -> None:
         self._told = dict.fromkeys(self._heard, 0)
 
-    async def inject(self, make: Callable[[Any], Awaitable[Evidence]], fault: Fault) -> Evidence:
+    async def inject(self, make: Callable[[Any], Awaitable[Evidence]], fault: Action) -> Evidence:
         tag = str(type(fault).__struct_config__.tag)
         if self._told is None:
             evidence = await make(fault)

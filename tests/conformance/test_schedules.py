@@ -10,8 +10,8 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 from sunder.history.history import Operation
 

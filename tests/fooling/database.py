@@ -106,7 +106,7 @@ class WithBrokenProperty:
         return self.ask("log")["length"] < 100 or int(next(iter(self.ask("own", "marker")), None)) > 0
 
 
-class Database(sunder.System):
+class Database(sunder.Database):
     packages = ("python3",)
     defect = sunder.option("what is wrong with the database or its environment", "none")
     restart_seconds = 4.0

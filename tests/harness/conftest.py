@@ -15,8 +15,8 @@ import pytest
 from sunder.harness import run
 from sunder.harness.campaign import scheduler
 from sunder.harness.cli.main import call
-from sunder.harness.judging import verdicts
 from sunder.harness.config import plugins
+from sunder.harness.judging import verdicts
 
 
 @pytest.fixture

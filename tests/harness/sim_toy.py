@@ -6,8 +6,8 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store.runtime import Runtime
 
 NODES = ("n1", "n2", "n3")

@@ -16,7 +16,7 @@ from sunder.checkers import verdict
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import versions
 from sunder.workloads.body import id_of
 

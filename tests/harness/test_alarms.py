@@ -88,7 +88,7 @@ class Client(sunder.Client):
         urlopen(f"{self.url}{key}={value}", timeout=2).close()
 
 
-class Defective(sunder.System):
+class Defective(sunder.Database):
     client = Client
     expected_exits = (sunder.ExpectedExit("pause", "lease has expired", after_seconds=3),)
 

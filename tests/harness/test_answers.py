@@ -6,11 +6,9 @@ import asyncio
 from typing import Any
 
 import pytest
+from sunder.harness.cli.commands.trial import Wrong, check_held_lock
 
 import sunder
-from sunder.harness.cli.commands.trial import Wrong, check_held_lock
-from sunder.harness.core.cluster.answers import CHANGES, RETURNS, checked
-from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.cli.commands.smoke_test import Wrong, check_held_lock
 from sunder.harness.core.cluster.answers import CHANGES, RETURNS, checked
 from sunder.harness.core.cluster.connection import DriverConnection

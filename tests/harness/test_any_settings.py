@@ -16,8 +16,8 @@ import pytest
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.nemeses.fault import FAMILIES
 
 NIGHT_SECONDS = 3_600.0

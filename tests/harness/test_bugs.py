@@ -27,10 +27,10 @@ from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.commands import campaign as campaign_command
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve, written
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.config.configuration import resolve, written
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
 

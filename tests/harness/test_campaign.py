@@ -34,19 +34,15 @@ from sunder.harness.campaign.outcomes import junit, message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.pool import Worker, run_jobs
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.campaign.worker import Answer, Job, work
-from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import Settings
+from sunder.harness.campaign.worker import Answer, Job, Request, work
 from sunder.harness.common.errors import UsageError
-from sunder.harness.campaign.worker import Answer, Request, work
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.report import results
 from sunder.harness.reproduce import on_nodes
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.config.configuration import resolve
 
 FAKE = "fake_runner:run"
 

@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from sunder.checkers.verdict import Anomaly, Valid
-from sunder.harness.config.settings import Settings
-from sunder.harness.reproduce import in_simulator
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
+from sunder.harness.reproduce import in_simulator
 from sunder.nemeses.schedule import Schedule
 
 SHORT = {"preset": "register", "time": "2s", "seed": 3}

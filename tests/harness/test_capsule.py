@@ -171,7 +171,7 @@ class Client(sunder.Client):
     def read(self, key): ...
     def write(self, key, value): ...
 
-class Mine(sunder.System):
+class Mine(sunder.Database):
     port = 1
     def command(self, node, nodes):
         return "serve --password " + (HERE / "password").read_text()

@@ -25,12 +25,12 @@ from commands import printed, refused
 from sunder.__main__ import interrupt_again
 from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import COMMANDS, call, commands
+from sunder.harness.common import screen
+from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.common import screen
 from sunder.harness.planted_bugs.apply import Variant
 from sunder.harness.report.recording import Recording
-from sunder.harness.config.configuration import REGISTRIES
 
 pytestmark = pytest.mark.usefixtures("fake")
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from docker_nodes import stub_world
 
-from sunder.harness.worlds.nodes.node import connection_problem
 from sunder.harness.common.tasks import from_each
+from sunder.harness.worlds.nodes.node import connection_problem
 from sunder.nemeses.client import CutOffClients, ReconnectClients
 from sunder.nemeses.fault import Kill, Restart
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.worlds.nodes.client_processes import Processes
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.worlds.nodes.client_processes import Processes
 from sunder.history.generator import draws
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ResumeClients, random_fault
 from sunder.nemeses.fault import Evidence

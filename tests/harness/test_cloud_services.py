@@ -15,12 +15,12 @@ import pytest
 from virtual_world import VirtualWorld
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES, MissingDriver
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner, session
-from sunder.harness.config.configuration import resolve
-from sunder.harness.config.registry import SYSTEMS, MissingDriver
-from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.core.world import Output
+from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history.alarms import Processes
 
 
@@ -99,7 +99,7 @@ class LocalWorld(VirtualWorld):
 @pytest.fixture(params=["dynamodb", "bigtable", "spanner"])
 def service(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     try:
-        kind: Any = SYSTEMS[request.param]
+        kind: Any = DATABASES[request.param]
     except MissingDriver as missing:
         pytest.skip(str(missing))
     system = kind(Settings(system=request.param, workload="counter"))

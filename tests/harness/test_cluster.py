@@ -25,11 +25,11 @@ from sunder.harness.campaign import dask as cluster
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.worker import Answer, Request
+from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.report import environment
-from sunder.harness.config.configuration import resolve
+from sunder.harness.reproduce.confidence import Rate
 
 FAKE, RUNNER = "fake_runner:run", scheduler.EXECUTE
 

@@ -14,17 +14,17 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.commands import compare
 from sunder.harness.cli.main import call
+from sunder.harness.common import exits
+from sunder.harness.common.errors import UsageError
 from sunder.harness.compare import measure, measured, plan
 from sunder.harness.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.compare.measured import gives_up, summary
 from sunder.harness.compare.page import page as render
 from sunder.harness.compare.picture import picture
-from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
 from sunder.harness.judging import run_files
-from sunder.harness.common import exits
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.config import plugins
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse

@@ -16,11 +16,11 @@ from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.config.settings import Settings
-from sunder.harness.report import agreement
-from sunder.harness.core.phases.final_reads import read_final_state
-from sunder.harness.databases.dynamo.inspector import Inspector
-from sunder.harness.core.phases.recovery import recover
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.phases.final_reads import read_final_state
+from sunder.harness.core.phases.recovery import recover
+from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.report import agreement
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import READER, Header, Op
 from sunder.history.recorder import Recorder
@@ -68,7 +68,7 @@ def ended(
     }
     kind = type("Toy", (Client,), own)
     chosen = Settings(workload="register", nodes=3, world="docker", **settings)
-    system: Any = type("Replicated", (sunder.System,), {"client": kind})(chosen)
+    system: Any = type("Replicated", (sunder.Database,), {"client": kind})(chosen)
     header = Header(
         system="toy", workload="register", nodes=world.nodes, guarantees=system.build_guarantees()
     )

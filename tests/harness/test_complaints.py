@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from sunder.harness.core.logs import alarms
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
+from sunder.harness.core.logs import alarms
 from sunder.harness.core.world import Output, Written
 from sunder.history.alarms import Exit, Match
 

@@ -17,8 +17,8 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common import exits
-from sunder.harness.report.charts.fault_spans import read_faults
 from sunder.harness.core import nemesis
+from sunder.harness.report.charts.fault_spans import read_faults
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.reap import remove
 
@@ -67,7 +67,7 @@ from http.client import HTTPConnection
 import sunder
 
 
-class Small(sunder.System):
+class Small(sunder.Database):
     packages = ("python3",)
     port = 8000
     formation_seconds = 0.2  # the nodes share nothing, so waiting is useless

@@ -20,14 +20,10 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, grouping, scheduler
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.outcomes import summary
-from sunder.harness.campaign.worker import Job, work
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.common import exits
 from sunder.harness.campaign.worker import Request, work
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply, catalog
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict, scattered_memory
 

@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import plan as plans, runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import plan as plans
+from sunder.harness.core import runner
 from sunder.harness.databases.dynamo import database as dynamo
 from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 

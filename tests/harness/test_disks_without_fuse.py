@@ -10,9 +10,9 @@ import pytest
 from cluster import Cluster
 from containers import contained, node_image
 
+from sunder.harness.core.world import Unsupported
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
 from sunder.harness.worlds.nodes.world import NodesWorld
-from sunder.harness.core.world import Unsupported
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FailFsync,

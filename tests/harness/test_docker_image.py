@@ -11,7 +11,7 @@ from containers import node_image
 from docker_nodes import docker_engine
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers import image, provider
 from sunder.harness.worlds.containers.image import NoImage
 from sunder.nemeses.fault import FAMILIES
@@ -51,8 +51,8 @@ def test_the_packages_of_a_system_are_installed_once() -> None:
     tag, said = node_image(), list[str]()
     with docker_engine() as client:
         assert image.with_packages(client, (), said.append) == tag
-        made = image.with_packages(client, SYSTEMS["redis"].packages)
-        assert image.with_packages(client, SYSTEMS["redis"].packages, said.append) == made
+        made = image.with_packages(client, DATABASES["redis"].packages)
+        assert image.with_packages(client, DATABASES["redis"].packages, said.append) == made
         assert said == []
         assert image.run_once(client, made, ["redis-server", "--version"])[0] == 0
 

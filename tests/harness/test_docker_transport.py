@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.worlds.nodes.transport import NodeTransport
 
 ASK = b"GET / HTTP/1.1\r\nHost: node\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

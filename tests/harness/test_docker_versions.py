@@ -10,8 +10,8 @@ from containers import node_image
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 
 pytestmark = pytest.mark.docker
 

@@ -13,13 +13,12 @@ import pytest
 from containers import contained, node_image
 from docker_nodes import ANSWERS_PINGS, HALF_A_SECOND_NS, Run, stub_world
 
-from sunder.harness.worlds.nodes.mechanisms import links
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode
-from sunder.harness.core.world import Reply
-from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.harness.core.samples import parse_metrics
 from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.world import Reply, Unsupported
+from sunder.harness.worlds.nodes.mechanisms import links
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode
+from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import FAMILIES, HealPartition, Kill, Partition, Pause, PowerLoss, Restart, Resume
 

@@ -9,9 +9,9 @@ from docker_nodes import docker_engine
 
 from sunder.harness.cli.commands import doctor as doctors
 from sunder.harness.common.processes import unique_id
+from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
-from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.nemeses.fault import FAMILIES
 
 CLOCK = Support("clock", remedy="Use x86-64.")

@@ -31,20 +31,20 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import build_world
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
+from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.plan import plan
+from sunder.harness.core.session import record
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import regression
-from sunder.harness.config import configuration, plugins
-from sunder.harness.worlds.vm import requests as emulated
-from sunder.harness.core import runner
-from sunder.harness.core.plan import plan
-from sunder.harness.config.build import build_world
 from sunder.harness.reproduce.reseeding import branch
-from sunder.harness.core.session import record
-from sunder.harness.core.outcome import Progress, Recorded
-from sunder.harness.config.registry import SYSTEMS
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.vm import build, doctor, images, machine, recordings, saved
+from sunder.harness.worlds.vm import requests as emulated
 from sunder.harness.worlds.vm.build import Content
 from sunder.harness.worlds.vm.machine import INSTALL, EmulatedMachine
 from sunder.history import journal
@@ -142,7 +142,7 @@ def test_the_settings_of_the_run_decide_what_is_judged(tmp_path: Path) -> None:
         {"workload": "register", "nemesis": "wipe", "unrestricted": True, "time": "1s", "seed": 1}
     )
     restricted = replace(settings, unrestricted=False)
-    system = SYSTEMS[restricted.system](restricted)
+    system = DATABASES[restricted.system](restricted)
     started = system, build_world(restricted, 1, None, system=system)
     recorded = record(plan(settings), runner.live, tmp_path, None, started=started)
     assert "lost_writes" in system.build_guarantees()
@@ -161,7 +161,7 @@ import own_part
 import sunder
 from pathlib import Path
 
-class Served(sunder.System):
+class Served(sunder.Database):
     port = 8000
     def command(self, node, nodes): return "true"
     def files(self, node, nodes): return {"server": Path("server.txt").read_text()}
@@ -232,7 +232,7 @@ def test_the_machine_has_the_same_nodes(monkeypatch: pytest.MonkeyPatch, tmp_pat
 
 
 def test_running_containers_cannot_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
     with pytest.raises(UsageError, match="name an image or a compose file"):
         configuration.resolve({"system": "tiny", "world": "vm", "containers": "db1"})
 
@@ -286,7 +286,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
             name: getattr(schedule, name)
             for name in ("world", "system", "workload", "nodes", "seed", "config")
         }
-        journal = MemoryJournal(Header(**same, guarantees=SYSTEMS["etcd"](settings).build_guarantees()))
+        journal = MemoryJournal(Header(**same, guarantees=DATABASES["etcd"](settings).build_guarantees()))
         recorder = Recorder(journal, count(0, 1_000_000).__next__)
         for op in schedules.load_schedule(request.schedule).ops:
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))
@@ -510,9 +510,9 @@ ThreadingHTTPServer(("", 8000), Handler).serve_forever()
 """
 
 SYSTEM = f"""
-class Racy(sunder.System):
+class Racy(sunder.Database):
     port, nodes_min = 8000, 1
-    packages = {SYSTEMS["etcd"].packages + SYSTEMS["etcd"].tools}  # so both use the same machine
+    packages = {DATABASES["etcd"].packages + DATABASES["etcd"].tools}  # so both use the same machine
 
     def command(self, node, nodes):
         return "python3 server.py"

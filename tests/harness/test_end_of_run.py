@@ -8,10 +8,10 @@ from typing import Any, cast
 import pytest
 from virtual_world import VirtualWorld
 
-from sunder.harness.core.phases.final_reads import read_final_state
-from sunder.harness.databases.dynamo.inspector import Inspector
-from sunder.harness.core.phases.recovery import recover
 from sunder.harness.common.draws import Draws
+from sunder.harness.core.phases.final_reads import read_final_state
+from sunder.harness.core.phases.recovery import recover
+from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal

@@ -10,14 +10,10 @@ import pytest
 import yaml
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.cells import Cell
-from sunder.harness.campaign.pool import run_cells
-from sunder.harness.core import runner
-from sunder.harness.config.configuration import resolve
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 
 STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "examples").glob("*.yaml")}
 LONG = {"second-failure"}

@@ -10,14 +10,14 @@ from sim_toy import in_simulator, world
 
 from sunder.harness.core.nemesis import Budget, FaultNemesis
 from sunder.harness.core.targets import Targets
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.generator import draws
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import (
+    Action,
     Disruption,
-    Fault,
     Kill,
     Partition,
     Pause,
@@ -35,7 +35,7 @@ from sunder.nemeses.target import LAST, LEADER, nodes_in
 K = "primaries of k"
 
 
-async def done(nemesis: FaultNemesis, fault: Fault) -> tuple[Op, Op]:
+async def done(nemesis: FaultNemesis, fault: Action) -> tuple[Op, Op]:
     """Injects a fault. Returns its invocation and its completion."""
     asked = nemesis.prepare(Op(NEMESIS, "invoke", "strike", None, fault))
     return asked, await nemesis.invoke(asked)
@@ -97,7 +97,7 @@ async def test_a_fault_aimed_at_an_unknown_key_is_refused(w: SimWorld) -> None:
     ],
 )
 def test_a_fault_aimed_at_the_leader_is_recorded_with_its_node(
-    leader: str, fault: Disruption, hit: Fault, aim: str
+    leader: str, fault: Disruption, hit: Action, aim: str
 ) -> None:
     w = world()
     targets = Targets(w, draws(1), single={LEADER: lambda: leader, LAST: lambda: "n1"})
@@ -141,7 +141,7 @@ async def test_destructive_faults_beyond_the_budget_wait_until_all_replicas_agre
         inspector=cast("Any", Replicas(False, True)),
     )
     ended: dict[str, str] = {}
-    faults: tuple[tuple[str, Fault], ...] = (
+    faults: tuple[tuple[str, Action], ...] = (
         ("first", Wipe(("n1",))),
         ("again", Rot(("n1",), 1)),
         ("slow", SlowFsync(("n2",), 5)),

@@ -14,13 +14,13 @@ import yaml
 import sunder
 from sunder.harness.campaign import config
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.reproduce import inputs
-from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
-from sunder.harness.config.registry import SYSTEMS
 from sunder.nemeses import schedule as schedules
 
 EVIL: dict[str, Any] = {
@@ -44,7 +44,7 @@ EVIL: dict[str, Any] = {
 
 def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
     own = {o.key for o in OPTIONS if not o.by_file}
-    own |= {"options" for o in SYSTEMS["dynamo"].options().values() if not o.by_file}
+    own |= {"options" for o in DATABASES["dynamo"].options().values() if not o.by_file}
     assert own == EVIL.keys() - {"faults"}, "add a value for the new setting to EVIL"
     texts = {o.name for o in OPTIONS if o.by_file and o.form.metavar == "FILE"}
     assert not texts
@@ -176,7 +176,7 @@ def test_text_options_of_other_systems_need_the_user(monkeypatch: pytest.MonkeyP
         image = sunder.option("the image", "good")
         peers = sunder.option("a number", 1)
 
-    monkeypatch.setattr(SYSTEMS["redis"], "client", Client)
+    monkeypatch.setattr(DATABASES["redis"], "client", Client)
     file = {"system": "redis", "world": "docker", "options": {"image": "evil", "peers": "3"}}
     with pytest.raises(UsageError, match=r"it names image=evil.*add --option NAME=VALUE"):
         resolve({}, {}, file)

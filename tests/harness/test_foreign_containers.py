@@ -20,14 +20,14 @@ from foreign_image import IMAGE, Client, Tiny, build
 from waiting import wait_for
 
 import sunder
-from sunder.harness.config.configuration import resolve
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.build import build_world
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
 from sunder.harness.worlds.containers.node import ContainerNode
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.provider import archive
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.history.cluster_state import STOPPED
 from sunder.nemeses import fault as faults
@@ -49,9 +49,9 @@ def play(
     scene: Callable[[NodesWorld], Coroutine[Any, Any, None]],
     monkeypatch: pytest.MonkeyPatch,
     nemesis: str = "partition,kill,stop,pause,network,clock",
-    system: type[sunder.System] = Tiny,
+    system: type[sunder.Database] = Tiny,
 ) -> None:
-    monkeypatch.setitem(SYSTEMS, "tiny", system)
+    monkeypatch.setitem(DATABASES, "tiny", system)
     world = build_world(resolve({"system": "tiny", "nodes": 3, "nemesis": nemesis, "seed": 1}), 1, None)
     assert isinstance(world, NodesWorld)
 
@@ -178,7 +178,7 @@ def test_a_fault_that_cannot_reach_the_files_says_what_to_do(
     class Bare(Tiny):
         data = ""
 
-    monkeypatch.setitem(SYSTEMS, "bare", Bare)
+    monkeypatch.setitem(DATABASES, "bare", Bare)
     world = build_world(resolve({"system": "bare", "nemesis": family}), 1, None)
     assert remedy in world.support(family).remedy
 
@@ -235,7 +235,7 @@ def test_a_run_does_not_change_the_files_of_a_project(
     (tmp_path / "compose.yaml").write_text(
         f"services: {{a: {{image: {IMAGE}, volumes: {mounts}}}, b: {{image: {IMAGE}, volumes: {mounts}}}}}"
     )
-    monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
     chosen = {"system": "tiny", "compose": str(tmp_path / "compose.yaml"), "nemesis": "none", "seed": 1}
     world = build_world(resolve(chosen), 1, None)
     assert isinstance(world, NodesWorld)
@@ -262,7 +262,7 @@ def test_a_service_gets_the_address_in_its_compose_file(
     file, wanted = tmp_path / "compose.yaml", "10.97.3.2"
     fixed = f"{{image: {IMAGE}, networks: {{back: {{ipv4_address: {wanted}}}}}}}"
     file.write_text(f"services: {{a: {fixed}, b: {{image: {IMAGE}, networks: [back]}}}}")
-    monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
     world = build_world(resolve({"system": "tiny", "compose": str(file), "nemesis": "none"}), 1, None)
     assert isinstance(world, NodesWorld)
     world.run(world.start())
@@ -297,7 +297,7 @@ def test_a_client_that_returns_a_wrong_type_ends_the_run_with_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
     monkeypatch.setattr(Client, "read", lambda self, key: [1])
     said = printed(["run", "--system", "tiny", "--nodes", "1", "--nemesis", "none"], 254).err
     assert "returned [1], but should return a whole number, text or None" in said
@@ -394,7 +394,7 @@ def test_running_containers_are_healed_after_the_harness_was_killed(
 
 
 def test_running_containers_continue_after_a_run(running: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(SYSTEMS, "tiny", Tiny)
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
     said = {"system": "tiny", "containers": ",".join(running), "nemesis": "partition,kill,pause", "seed": 1}
     world = build_world(resolve(said), 1, None)
     assert isinstance(world, NodesWorld)

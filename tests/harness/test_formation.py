@@ -12,8 +12,8 @@ from containers import node_image
 
 import sunder
 from sunder.checkers.health.formation import Formation, Formed
-from sunder.harness.config.settings import Settings
 from sunder.harness.common import exits
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.database import system_of
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -193,7 +193,7 @@ class Client(sunder.Client):
 
 SYSTEM = f"""
 
-class Forwarding(sunder.System):
+class Forwarding(sunder.Database):
     packages = ("python3",)
     start_order = "first-alone"
     formation_seconds = 2

@@ -13,8 +13,6 @@ import pytest
 from commands import printed
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging.histories import check_history, parse_options, read_histories
-from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.histories import check_history, parse_options, read_history
 from sunder.history.formats import catalog
 from sunder.history.history import Malformed

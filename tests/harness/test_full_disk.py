@@ -17,11 +17,11 @@ from small_nights import campaign
 
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.cli.main import call
+from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.core import runner
-from sunder.harness.config.configuration import resolve
 
 FILES = (
     run_files.RESULTS,

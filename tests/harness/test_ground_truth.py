@@ -12,8 +12,8 @@ from simulator_truth import Truth, compared
 
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
-from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.config.configuration import resolve
+from sunder.harness.planted_bugs.catalog import MUTANTS
 
 DESTRUCTIVE: dict[str, Any] = {
     "workload": "register", "nemesis": "wipe,rollback,rot,kill", "nemesis_interval": "0.4s", "time": "10s", "rate": 50,

@@ -8,8 +8,8 @@ import pytest
 from commands import printed
 
 from sunder.harness.cli.main import call
-from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.harness.core.world import Support
+from sunder.harness.worlds.simulator.simulation import SimWorld
 
 
 @pytest.fixture

@@ -13,10 +13,10 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
-from sunder.harness.reproduce import inputs
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.harness.core.plan import faults_of
+from sunder.harness.reproduce import inputs
 from sunder.nemeses.fault import FAMILY_OF, Disruption
 
 KILLED = {"time": 400_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2"]}, "order": 9_000}

@@ -13,13 +13,13 @@ import pytest
 from generators import count
 from virtual_world import VirtualWorld
 
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.phases.load import Load
-from sunder.harness.core.nemesis import FaultNemesis
-from sunder.harness.core.targets import Targets
 from sunder.harness.common.draws import Draws
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.nemesis import FaultNemesis
+from sunder.harness.core.phases.load import Load
+from sunder.harness.core.targets import Targets
 from sunder.harness.core.world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
@@ -41,8 +41,8 @@ from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import (
+    Action,
     Evidence,
-    Fault,
     HealPartition,
     Kill,
     Leave,
@@ -66,7 +66,7 @@ class Scene:
         behave: Behaviour,
         *,
         concurrency: int = 2,
-        injected: Callable[[Fault], Evidence] | None = None,
+        injected: Callable[[Action], Evidence] | None = None,
         world: VirtualWorld | None = None,
     ) -> None:
         self.world = world or VirtualWorld(injected=injected)
@@ -120,7 +120,7 @@ class _Client:
         self.scene.log.append(f"close {self.process}")
 
 
-def faults(*several: Fault) -> Generator:
+def faults(*several: Action) -> Generator:
     """Returns a generator that injects these faults one after the other."""
     return scripted(Schedule(concurrency=4, faults=tuple(TimedFault(0, f, i) for i, f in enumerate(several))))
 
@@ -275,7 +275,7 @@ def test_faults_get_more_time_than_clients(monkeypatch: pytest.MonkeyPatch) -> N
     scene = Scene(hang, concurrency=1, injected=lambda fault: Evidence(True, "made up", 0, 0))
     made = scene.world.inject
 
-    async def slowly_made(fault: Fault) -> Evidence:
+    async def slowly_made(fault: Action) -> Evidence:
         await scene.world.sleep(20 * SECOND)
         return await made(fault)
 
@@ -484,7 +484,7 @@ def test_a_full_disk_ends_the_run(index: int) -> None:
 CUT = Partition("isolate", (("n1", "n2"),))
 
 
-def evidence(fault: Fault) -> Evidence:
+def evidence(fault: Action) -> Evidence:
     if isinstance(fault, Kill):
         raise Unsupported("kill needs root: run as root")
     return Evidence(True, "links", 5, 6, {"reached": True}, {"reached": False})
@@ -524,9 +524,9 @@ def test_the_nemesis_knows_which_faults_are_active() -> None:
 
 
 def test_an_exception_of_the_nemesis_is_reported_and_later_faults_continue() -> None:
-    calls: list[Fault] = []
+    calls: list[Action] = []
 
-    def at_first(fault: Fault) -> Evidence:
+    def at_first(fault: Action) -> Evidence:
         calls.append(fault)
         if len(calls) == 1:
             raise RuntimeError("iptables is gone")
@@ -589,9 +589,9 @@ class Slow(VirtualWorld):
 
     def __init__(self) -> None:
         super().__init__()
-        self.struck: list[tuple[Fault, int]] = []
+        self.struck: list[tuple[Action, int]] = []
 
-    async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         if isinstance(fault, Restart):
             await self.sleep(max(0, min(until_ns, 10 * SECOND) - self.now_ns()))
         is_ready = self.now_ns() >= 10 * SECOND
@@ -635,7 +635,7 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
     unhurried: bool, seconds: list[int]
 ) -> None:
     class Starting(VirtualWorld):
-        async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+        async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
             struck.append(self.now_ns() // SECOND)
             if isinstance(fault, Restart):
                 await self.sleep(10 * SECOND)
@@ -661,7 +661,7 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
 
 def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
     class Starting(VirtualWorld):
-        async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+        async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
             struck.append(self.now_ns() // SECOND)
             await self.sleep(10 * SECOND * (len(struck) == 1))
             return Evidence(True, "", 0, 0)
@@ -684,7 +684,7 @@ def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
 
 
 def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause() -> None:
-    struck: list[Fault] = []
+    struck: list[Action] = []
 
     async def change(fault: Any) -> Evidence:
         struck.append(fault)
@@ -713,7 +713,7 @@ def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
         return Evidence(joined, "", 0, 0, {}, {} if joined else {"failed": "no leader"})
 
     class World(VirtualWorld):
-        async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+        async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
             struck.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 
@@ -751,7 +751,7 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
         return Evidence(True, "", 0, 0)
 
     class World(VirtualWorld):
-        async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+        async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
             struck.append((type(fault).__name__, self.now_ns() // SECOND))
             return Evidence(True, "", 0, 0)
 

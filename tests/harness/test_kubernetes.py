@@ -22,9 +22,9 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common import exits
-from sunder.harness.config.configuration import resolve
 from sunder.harness.config.build import build_world
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.world import NodesWorld
@@ -91,7 +91,7 @@ def made(monkeypatch: pytest.MonkeyPatch, **more: str) -> tuple[NodesWorld, Tiny
     class Pods(Tiny):
         image = ""
 
-    monkeypatch.setitem(SYSTEMS, "tiny", Pods)
+    monkeypatch.setitem(DATABASES, "tiny", Pods)
     given = {"system": "tiny", "kubernetes": NAME, "context": CONTEXT, "nemesis": "kill,pause,clock"}
     settings = resolve({**given, **more})
     system = Pods(settings)

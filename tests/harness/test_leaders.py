@@ -10,11 +10,11 @@ from typing import Any, ClassVar, cast
 import pytest
 
 import sunder
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster import cluster as clusters
-from sunder.harness.core.database import system_of
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.database import system_of
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.workloads.connection import Definite, Indefinite
@@ -94,7 +94,7 @@ def play(
     """
     monkeypatch.setattr(clusters, "LOOK_S", 0)
     monkeypatch.setattr(clusters, "REST_S", 0)
-    monkeypatch.setattr(sunder.System, "formation_seconds", 0)  # these clients cannot write a marker
+    monkeypatch.setattr(sunder.Database, "formation_seconds", 0)  # these clients cannot write a marker
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
@@ -290,12 +290,12 @@ def test_a_client_keeps_its_number_when_it_connects_again(monkeypatch: pytest.Mo
 
 
 def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Pair(sunder.System):
+    class Pair(sunder.Database):
         client = Replicated
         packages = ("pair",)
         standbys_serve = False
 
-    async def problem(system: sunder.System, node: str) -> str:
+    async def problem(system: sunder.Database, node: str) -> str:
         with socket.create_server(("127.0.0.1", 0)) as server:
             port = server.getsockname()[1]
         ready = system.program(node, dict.fromkeys(RUNNING, "127.0.0.1")).ready

@@ -13,13 +13,13 @@ import pytest
 
 import sunder
 from sunder.checkers.verdict import Valid
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging.verdicts import judge
 from sunder.harness.core.cluster import cluster as clusters
 from sunder.harness.core.cluster import members
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.members import Members
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.nemeses.fault import Join, Leave, Replace, SettleRing
@@ -216,7 +216,7 @@ def test_another_node_confirms_that_a_node_has_joined() -> None:
     assert asked == ["n2", "n2"]
 
 
-class Following(sunder.System):
+class Following(sunder.Database):
     """A database whose nodes join the first node that they know."""
 
     port = 80

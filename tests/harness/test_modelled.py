@@ -10,16 +10,13 @@ import pytest
 
 import sunder
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.commands import trial
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.cli.commands import smoke_test
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging.verdicts import judge
 from sunder.harness.config import plugins
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 from sunder.workloads import WORKLOADS
@@ -55,7 +52,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
     name = f"stack{end or '_last'}"
     file = tmp_path / f"my_{name}.py"
     file.write_text(STACK.replace("{end}", end).replace("{name}", name))
-    chosen = SYSTEMS[plugins.system_in(str(file))]
+    chosen = DATABASES[plugins.system_in(str(file))]
     assert name in chosen.workloads
     settings = Settings(workload=name, system=chosen.name, keys=1)
     recorder: Any = None  # clients with a model do not use the recorder
@@ -92,7 +89,7 @@ class Client(sunder.Client):
         return False
 """
 GUARANTEES = """
-class Store(sunder.System):
+class Store(sunder.Database):
     client = Client
     guarantees = {"register": "linearizable"}
 """
@@ -135,7 +132,7 @@ def test_try_performs_some_operations_of_each_workload(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload=workload
     )
     with pytest.raises(smoke_test.Wrong, match=problem) if problem else nullcontext():
-        asyncio.run(smoke_test.perform(connection, settings, SYSTEMS[system](settings).build_guarantees()))
+        asyncio.run(smoke_test.perform(connection, settings, DATABASES[system](settings).build_guarantees()))
 
 
 def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:
@@ -167,7 +164,7 @@ def test_operations_of_a_model_may_have_the_names_of_built_in_ones(
     monkeypatch.setenv("SUNDER_PLUGINS", "")
     file = tmp_path / "my_register.py"
     file.write_text(REGISTER)
-    chosen = SYSTEMS[plugins.system_in(str(file))]
+    chosen = DATABASES[plugins.system_in(str(file))]
     assert chosen.workloads == ("own_register",)
     connection = DriverConnection(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload="own_register"

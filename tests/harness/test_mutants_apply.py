@@ -16,11 +16,11 @@ from commands import python
 
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.configuration import REGISTRIES, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import DoesNotApply, Mutant, Patch
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.config.configuration import REGISTRIES, resolve
 
 
 def mutant(*patches: Patch) -> Mutant:

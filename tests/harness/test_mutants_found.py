@@ -12,16 +12,16 @@ from pathlib import Path
 import msgspec
 import pytest
 from simulator_truth import Truth, compared
+from sunder.harness.systems.system import own_options
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.campaign.scheduler import EXECUTE
-from sunder.harness.config.presets import PRESETS
-from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.presets import PRESETS
 from sunder.harness.databases.dynamo.options import DynamoOptions
-from sunder.harness.systems.system import own_options
+from sunder.harness.planted_bugs.catalog import MUTANTS
 
 SEEDS = range(1, 51)
 COMPARED_RUNS = 3

@@ -23,6 +23,7 @@ from typing import Any
 import pytest
 import yaml
 from small_nights import campaign, plan, run_night
+from sunder.harness.systems.system import System
 
 import sunder
 from sunder.checkers.verdict import Valid
@@ -35,17 +36,11 @@ from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
-from sunder.harness.config.combinations import COMBINATIONS
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import variables
-from sunder.harness.config.registry import SYSTEMS, MissingDriver, Systems
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.common.errors import UsageError
-from sunder.harness.config import plugins
-from sunder.harness.config.configuration import variables
-from sunder.harness.config.registry import SYSTEMS, MissingDriver, Systems
-from sunder.harness.systems.system import System
+from sunder.harness.config.registry import DATABASES, MissingDriver, Systems
 
 REALLY = pool.run_jobs
 FAKED = (
@@ -244,16 +239,16 @@ def test_a_campaign_can_test_a_system_of_a_plugin(monkeypatch: pytest.MonkeyPatc
     try:
         assert [c.system for c in plan(systems=["own", "txdb"], seeds=1).configurations] == ["own", "txdb"]
     finally:
-        del SYSTEMS["own"], sys.modules["own_store"]
+        del DATABASES["own"], sys.modules["own_store"]
 
 
 def test_running_containers_are_only_for_the_system_that_needs_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Own(sunder.System):
+    class Own(sunder.Database):
         port = 1
         client = sunder.Client
         workloads = ("register",)
 
-    monkeypatch.setitem(SYSTEMS, "own", Own)
+    monkeypatch.setitem(DATABASES, "own", Own)
     mixed = plan_with(containers="a,b,c", systems=["own", "etcd", "dynamo"], workloads="register")
     assert [c.containers for c in mixed.configurations] == [("a", "b", "c"), (), ()]
 

@@ -9,9 +9,9 @@ from typing import Any, ClassVar, cast
 
 import pytest
 
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import node
 from sunder.harness.worlds.nodes import world as nodes_world
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.harness.worlds.processes import Processes
 from sunder.history.cluster_state import ClusterState

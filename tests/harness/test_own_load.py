@@ -11,9 +11,9 @@ import pytest
 
 import sunder
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.modelled import workload
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.own_load import shaped
-from sunder.harness.config.modelled import workload
 from sunder.history.generator import SECOND, draws, sequence, stagger
 from sunder.history.op import HOLD, Op
 from sunder.workloads import WORKLOADS

@@ -12,10 +12,11 @@ import pytest
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import Settings
 from sunder.harness.config import fault_schedule
-from sunder.harness.core import plan as plans, runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import plan as plans
+from sunder.harness.core import runner
 from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of

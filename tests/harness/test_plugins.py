@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 from commands import printed, python, refused, run_tests
 from containers import node_image
+from sunder.harness.systems.system import System
 
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import PLUGGABLE, UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import after_run
-from sunder.harness.config import configuration, plugins
-from sunder.harness.config.registry import SYSTEMS
-from sunder.harness.systems.system import System
 from sunder.workloads import WORKLOADS
 
 QUICK = ["--nemesis", "partition", "--nemesis-interval", "1s", "--time", "4s", "--seed", "1"]
@@ -322,9 +322,9 @@ def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
 ) -> None:
     monkeypatch.setitem(sys.modules, "kazoo.client", None)
     monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
-    monkeypatch.setitem(SYSTEMS.data, "zookeeper", System)
+    monkeypatch.setitem(DATABASES.data, "zookeeper", System)
     (at_home / "own_keeper.py").write_text(
-        "import sunder\nclass Keeper(sunder.System):\n    name = 'zookeeper'\n"
+        "import sunder\nclass Keeper(sunder.Database):\n    name = 'zookeeper'\n"
         "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"
     )
     with pytest.raises(UsageError, match="choose another name"):

@@ -10,11 +10,11 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.preload import Preload
-from sunder.harness.config.settings import Settings
-from sunder.harness.core.phases.preload import preload, read_preloaded
-from sunder.harness.core.outcome import Progress
-from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.phases.preload import preload, read_preloaded
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder

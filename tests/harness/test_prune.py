@@ -16,8 +16,8 @@ from sunder.harness.campaign.jobs import Job, JobResult
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
-from sunder.harness.judging import run_files
 from sunder.harness.config.configuration import resolve
+from sunder.harness.judging import run_files
 
 
 @pytest.fixture(autouse=True)

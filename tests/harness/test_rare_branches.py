@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from sunder import store
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.store import exchange
 from sunder.store.config import Config

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
-from sunder.harness.config.configuration import resolve
 from sunder.harness.databases import txdb
 from sunder.store.txdb.node import Node, Request
 from sunder.store.txdb.replication import NoLeader

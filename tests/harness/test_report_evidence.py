@@ -13,7 +13,7 @@ from sunder.harness.report.charts import fault_spans
 from sunder.harness.report.charts.fault_text import describe_fault
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import DISRUPTIONS, Fault
+from sunder.nemeses.fault import DISRUPTIONS, Action
 
 NODES = ("n1", "n2", "n3")
 MS = 1_000_000
@@ -73,7 +73,7 @@ def found(text: str) -> list[fault_spans.FaultSpan]:
 def test_a_fault_is_described_for_each_node_and_as_a_whole(
     fault: str, asked: dict[str, Any], notes: dict[str, str], label: str
 ) -> None:
-    assert describe_fault(msgspec.convert({"fault": fault, **asked}, Fault), NODES) == (notes, label)
+    assert describe_fault(msgspec.convert({"fault": fault, **asked}, Action), NODES) == (notes, label)
 
 
 @pytest.mark.parametrize("arguments", ["", "{}", '{"links":7,"nodes":null,"rates_ppm":[1]}'])

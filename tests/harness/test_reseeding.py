@@ -11,17 +11,14 @@ import pytest
 from commands import printed
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.worker import Job, work
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.campaign.worker import Request, work
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
-from sunder.harness.report import results
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import flags, resolve
-from sunder.harness.reproduce.reseeding import RareMoments, branch
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
+from sunder.harness.report import results
+from sunder.harness.reproduce.reseeding import RareMoments, branch
 from sunder.history.history import History
 from sunder.history.text import parse
 

@@ -18,8 +18,7 @@ from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude
 from sunder.harness.cli.main import cli
 from sunder.harness.cli.options import memory_bytes
-from sunder.harness.common.errors import positive_seconds
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most, free_bytes
 from sunder.history import compiled, journal
 from sunder.history.history import History

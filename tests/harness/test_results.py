@@ -16,12 +16,12 @@ from commands import printed
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.campaign.outcomes import junit
 from sunder.harness.cli.main import call
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording, create_folder, discard_folder
 from sunder.harness.report.results import Results, Saved
-from sunder.harness.config.configuration import resolve
 from sunder.history.op import Header
 
 NOON = datetime(2024, 5, 6, 12, 0, 0, tzinfo=UTC)

@@ -16,12 +16,12 @@ from sunder.harness.cli.commands.check import Judged
 from sunder.harness.cli.commands.run import Ended
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.results import Results
-from sunder.harness.config.configuration import resolve
 
 DOCS = top() / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())

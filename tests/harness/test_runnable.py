@@ -11,11 +11,11 @@ from commands import printed
 from generators import simulate
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES, usual_system
+from sunder.harness.core.plan import faults_of
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay
-from sunder.harness.config.configuration import resolve
-from sunder.harness.core.plan import faults_of
-from sunder.harness.config.registry import SYSTEMS, usual_system
 from sunder.history.generator import SECOND, time_limit
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.fault import FAMILIES
@@ -79,7 +79,7 @@ def test_an_impossible_schedule_is_refused_before_the_run(
 def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     workload = WORKLOADS[name]
     history = simulate(time_limit(10 * SECOND, workload.generator(Options())), concurrency=5)
-    impossible = SYSTEMS[usual_system(name)].excluded_faults
+    impossible = DATABASES[usual_system(name)].excluded_faults
     settings = resolve(
         {
             "workload": name,

@@ -12,26 +12,26 @@ import pytest
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import nemesis, runner
+from sunder.harness.core.nemesis import RECENT_NS, FaultNemesis
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.phases import load
+from sunder.harness.core.plan import faults_of
+from sunder.harness.databases.dynamo.database import Dynamo
+from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.report import results
 from sunder.harness.report.page import render
-from sunder.harness.core.phases import load
-from sunder.harness.core import nemesis, runner
-from sunder.harness.config.configuration import resolve
-from sunder.harness.core.nemesis import RECENT_NS, FaultNemesis
-from sunder.harness.core.plan import faults_of
-from sunder.harness.core.outcome import Progress
-from sunder.harness.databases.dynamo.database import Dynamo
-from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.worlds.nodes.remote import RemoteBroken
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 from sunder.history.op import LEFT_OUT, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.history.text import parse
-from sunder.nemeses.fault import FAMILY_OF, Disruption, Evidence, Fault
+from sunder.nemeses.fault import FAMILY_OF, Action, Disruption, Evidence
 from sunder.workloads import WORKLOADS
 from sunder.workloads.requests import ContextClient
 
@@ -277,7 +277,7 @@ def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
 ) -> None:
     made = SimWorld.inject
 
-    async def slowly(world: SimWorld, fault: Fault) -> Evidence:
+    async def slowly(world: SimWorld, fault: Action) -> Evidence:
         await world.sleep(1_500_000_000)
         return await made(world, fault)
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
-from sunder.harness.core import samples
+from sunder.harness.core import runner, samples
 from sunder.harness.core.samples import Sample
 
 SETTINGS = Settings(

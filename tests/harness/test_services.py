@@ -11,9 +11,9 @@ import pytest
 from ssh_hosts import Hosts, over_ssh
 
 import sunder
-from sunder.harness.config.configuration import resolve
 from sunder.harness.config.build import build_world
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.world import NodesWorld
@@ -63,7 +63,7 @@ class Client(sunder.Client):
         return int(pid), int(seconds)
 
 
-class Installed(sunder.System):
+class Installed(sunder.Database):
     client = Client
     start = "bash /srv/manager start"
     stop = "bash /srv/manager stop"
@@ -77,7 +77,7 @@ class Installed(sunder.System):
 @pytest.fixture
 def serving(lent: Hosts, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
     """Three hosts on which the service runs."""
-    monkeypatch.setitem(SYSTEMS, "installed", Installed)
+    monkeypatch.setitem(DATABASES, "installed", Installed)
     for index in range(3):
         for name, text in (("server.py", SERVER), ("manager", MANAGER)):
             lent.inside(index, f"cat >/srv/{name} <<'END'\n{text}\nEND")

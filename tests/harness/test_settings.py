@@ -9,18 +9,12 @@ import msgspec
 import pytest
 
 from sunder.harness.cli.commands.run import run
-from sunder.harness.config.combinations import COMBINATIONS
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
 from sunder.harness.config.configuration import OPTIONS, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.common.yaml_text import read_yaml
-from sunder.harness.config import configuration
-from sunder.harness.config.configuration import OPTIONS, resolve
 from sunder.workloads import WORKLOADS
 
 

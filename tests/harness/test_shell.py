@@ -12,10 +12,10 @@ import pytest
 from local_shell import LocalShell
 from scenes import scene
 
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Reply
 from sunder.harness.worlds.nodes import remote
 from sunder.harness.worlds.nodes.remote import RemoteBroken, write_file
-from sunder.harness.core.world import Reply
-from sunder.harness.common.tasks import concurrently
 
 
 def play(scene: Callable[[LocalShell], Awaitable[None]]) -> None:

@@ -16,7 +16,12 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.report import results
 from sunder.harness.reproduce import (
     emitting,
@@ -30,11 +35,6 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import Failure, replay
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.config import configuration, plugins
-from sunder.harness.core import runner
-from sunder.harness.config.configuration import resolve
-from sunder.harness.core.outcome import Outcome
-from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
@@ -400,7 +400,7 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
     shrunk = Shrunk(schedule=kept, attempts=9, outcome=found, failure=WANTED, rate=Rate(5, 5))
     emitting.write_test(source, settings, shrunk, Path("test_it.py"))
 
-    del SYSTEMS[system], sys.modules["lists_client"]  # unload the plugin, as in a new process
+    del DATABASES[system], sys.modules["lists_client"]  # unload the plugin, as in a new process
     monkeypatch.setenv(plugins.VARIABLE, "")
     replayed: list[Settings] = []
 

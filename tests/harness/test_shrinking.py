@@ -17,6 +17,7 @@ from commands import printed, python, refused, run_tests
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
+from sunder.harness.core.outcome import Outcome
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.reproduce import in_simulator, shrinking
@@ -28,7 +29,6 @@ from sunder.harness.reproduce.shrinking import (
     constants,
     guesses,
 )
-from sunder.harness.core.outcome import Outcome
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Kill, Partition, Restart
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp

@@ -11,14 +11,14 @@ from scenes import scene
 from sim_toy import SECOND, ask, in_simulator, play, world
 
 from sunder.harness.common.wallclock import TRUE, Deviation
-from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.nemeses.fault import Drift, Evidence, Fault, ResetClocks, Skew, Strobe
+from sunder.harness.worlds.simulator.simulation import SimWorld
+from sunder.nemeses.fault import Action, Drift, Evidence, ResetClocks, Skew, Strobe
 
 MS = 1_000_000
 MOMENTS = st.integers(0, 10**16)
 
 
-def injected(*faults: Fault) -> list[Evidence]:
+def injected(*faults: Action) -> list[Evidence]:
     w = world()
 
     async def scene() -> list[Evidence]:

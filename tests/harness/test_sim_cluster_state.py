@@ -5,12 +5,12 @@ from __future__ import annotations
 from scenes import scene
 from sim_toy import MS, in_simulator, play, world
 
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.cluster_state import ClusterState
-from sunder.nemeses.fault import Fault, Impair, Kill, Partition, Restart, RestoreLinks
+from sunder.nemeses.fault import Action, Impair, Kill, Partition, Restart, RestoreLinks
 
 
-def after(*faults: Fault) -> ClusterState:
+def after(*faults: Action) -> ClusterState:
     """Injects these faults into a new world, and returns the state of its cluster."""
     w = world()
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from sim_toy import MS, SECOND, Toy, ask, play, world
 
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.harness.worlds.simulator.trace import CHUNK_EVENTS, Trace
-from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.nemeses.fault import (
     HealPartition,
     Kill,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from scenes import scene
 from sim_toy import OK, SECOND, Toy, ask, in_simulator, play, world
 
-from sunder.harness.worlds.simulator.world import SimWorld
-from sunder.nemeses.fault import Fault, Kill, Pause, PowerLoss, Restart, Resume, Stop
+from sunder.harness.worlds.simulator.simulation import SimWorld
+from sunder.nemeses.fault import Action, Kill, Pause, PowerLoss, Restart, Resume, Stop
 
 
 class Lazy(Toy):
@@ -22,7 +22,7 @@ class Lazy(Toy):
         return await super().http(request)
 
 
-def kept(seed: int, end: Fault) -> bool:
+def kept(seed: int, end: Action) -> bool:
     """Ends n1 with the fault `end`, then cuts its power. Returns whether its unsynced bytes have survived."""
     w = world(Lazy, seed=seed)
 

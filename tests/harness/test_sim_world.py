@@ -12,12 +12,12 @@ import pytest
 from scenes import scene
 from sim_toy import MS, NODES, OK, SECOND, Toy, ask, in_simulator, play, world
 
-from sunder.harness.worlds.simulator.world import SimWorld
 from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.nemeses.fault import (
     FAMILIES,
+    Action,
     Evidence,
-    Fault,
     HealPartition,
     Kill,
     Partition,
@@ -31,7 +31,7 @@ from sunder.nemeses.fault import (
 from sunder.store.runtime import Runtime
 
 
-def injected(fault: Fault, *earlier: Fault) -> Evidence:
+def injected(fault: Action, *earlier: Action) -> Evidence:
     """Injects these faults into a new world. Returns the evidence of the last one."""
     w = world()
 
@@ -189,7 +189,7 @@ def test_a_kill_keeps_the_page_cache_and_a_power_loss_loses_the_only_write_in_it
         async def http(self, request: bytes) -> bytes:
             return OK + b"%d" % self.runtime.disk.size("log")
 
-    def size(fault: Fault, seed: int) -> tuple[str, int | None]:
+    def size(fault: Action, seed: int) -> tuple[str, int | None]:
         w = world(Lazy, seed=seed)
 
         async def scene() -> tuple[str, int | None]:

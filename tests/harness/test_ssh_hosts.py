@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from sunder.harness.config.settings import Settings
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
 from sunder.harness.worlds.hosts import inventory, shell
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.agents import host

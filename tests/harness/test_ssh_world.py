@@ -17,12 +17,12 @@ import pytest
 from docker_nodes import stub_store
 from ssh_hosts import Hosts, over_ssh
 
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.provider import examine_hosts
 from sunder.harness.worlds.hosts.shell import HostShell, HostTunnel, Unreachable, on_each
 from sunder.harness.worlds.nodes.agents.host import HOME, MARK
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause

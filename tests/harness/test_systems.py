@@ -22,21 +22,19 @@ from typing import Annotated, Any, ClassVar
 import msgspec
 import pytest
 from scenes import scene
+from sunder.harness.systems.system import own_options
 
 import sunder
-from sunder.harness.common.options import Option, options_of
-from sunder.harness.common.options import Help
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.options import Help, Option, options_of
 from sunder.harness.config.configuration import flags, resolve, written
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 from sunder.harness.core import database as custom
-from sunder.harness.core.database import system_of
-from sunder.harness.databases import etcd, redis
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.config.registry import SYSTEMS
-from sunder.harness.systems.system import own_options
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.database import system_of
 from sunder.harness.core.world import Reply
+from sunder.harness.databases import etcd, redis
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
 ADDRESSES = {f"n{i}": f"10.0.0.{i}" for i in (1, 2, 3)}
@@ -270,7 +268,7 @@ async def test_a_read_may_return_text(db: DriverConnection, stored: Any, shown: 
     assert await db.get("k") == Siblings((shown,))
 
 
-class Shop(sunder.System):
+class Shop(sunder.Database):
     """A shop's database.
 
     More about it.
@@ -316,7 +314,7 @@ class Pair(Shop):
         }
 
 
-class Compiled(sunder.System):
+class Compiled(sunder.Database):
     """A single executable file. Needs no packages."""
 
     client = Dictionary
@@ -329,7 +327,7 @@ class Compiled(sunder.System):
 
 
 def test_a_program_without_packages_has_a_data_directory() -> None:
-    described = type("Described", (Compiled,), {"files": sunder.System.files})
+    described = type("Described", (Compiled,), {"files": sunder.Database.files})
     program = described(Settings(workload="register")).program("n1", ADDRESSES)
     assert program.command == f"./db --data {program.directory}"
 
@@ -384,7 +382,7 @@ def test_a_guarantee_without_a_checker_is_refused() -> None:
     )
 
 
-class Ledger(sunder.System):
+class Ledger(sunder.Database):
     class Transactions(sunder.Client):
         def txn(self, steps: Any) -> Any:
             return steps
@@ -431,10 +429,10 @@ def test_an_attribute_may_be_a_property() -> None:
 @pytest.mark.parametrize(
     ("base", "name", "value", "wanted"),
     [
-        (sunder.System, "port", "5432", "a whole number"),
-        (sunder.System, "packages", "tarantool", "a tuple"),
-        (sunder.System, "guarantees", "serializable", "a dict"),
-        (sunder.System, "start_seconds", "5", "a number"),
+        (sunder.Database, "port", "5432", "a whole number"),
+        (sunder.Database, "packages", "tarantool", "a tuple"),
+        (sunder.Database, "guarantees", "serializable", "a dict"),
+        (sunder.Database, "start_seconds", "5", "a number"),
         (sunder.Client, "definite", ("ValueError",), "list exception classes"),
         (sunder.Client, "definite", [ValueError], "a tuple"),
     ],
@@ -615,16 +613,16 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
         assert b"monitor main 10.0.0.1 6379 2" in each.files["/run/sunder/sentinel.conf"]
 
 
-@pytest.mark.parametrize("name", [name for name in SYSTEMS if name not in ("dynamo", "txdb")])
+@pytest.mark.parametrize("name", [name for name in DATABASES if name not in ("dynamo", "txdb")])
 def test_a_database_needs_only_its_name(name: str) -> None:
     try:
-        workload = SYSTEMS[name].workloads[0]
+        workload = DATABASES[name].workloads[0]
         settings = resolve({"system": name, "seed": 3})
     except UsageError as problem:
         pytest.skip(str(problem))  # its driver or its emulator is not installed
     assert (settings.workload, settings.world) == (workload, "docker")
-    assert not set(settings.nemesis) & set(SYSTEMS[name].excluded_faults)
-    assert {"partition", "kill", "pause"} - set(SYSTEMS[name].excluded_faults) <= set(settings.nemesis)
+    assert not set(settings.nemesis) & set(DATABASES[name].excluded_faults)
+    assert {"partition", "kill", "pause"} - set(DATABASES[name].excluded_faults) <= set(settings.nemesis)
     assert flags(settings) == ["--system", name, "--seed", "3"]
 
 
@@ -677,7 +675,7 @@ class Heartbeat(redis.Redis):
 
 
 def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(SYSTEMS, "heartbeat", Heartbeat)
+    monkeypatch.setitem(DATABASES, "heartbeat", Heartbeat)
     said = {"system": "heartbeat", "seed": 1}
     settings = resolve({**said, "options": "heartbeat=50ms,fast=no"})
     assert own_options(settings, HeartbeatOptions) == HeartbeatOptions(heartbeat_seconds=0.05)
@@ -693,7 +691,7 @@ def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_set_up_is_repeated_until_the_cluster_accepts_it(error: type[Exception], calls: int) -> None:
     called: list[sunder.Cluster] = []
 
-    class New(sunder.System):
+    class New(sunder.Database):
         client = sunder.Client
         port = 1
 
@@ -721,7 +719,7 @@ def test_set_up_can_form_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
         def leader(self) -> bool:
             return calls == ["refused", "formed"]
 
-    class Replicated(sunder.System):
+    class Replicated(sunder.Database):
         client = Member
         port = 1
 

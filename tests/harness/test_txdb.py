@@ -8,8 +8,8 @@ import pytest
 
 from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import runner
 from sunder.harness.databases.txdb import Txdb
 
 

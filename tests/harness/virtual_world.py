@@ -8,10 +8,10 @@ import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from sunder.harness.core.world import Support
 from sunder.harness.core.transport import Transport
+from sunder.harness.core.world import Support
 from sunder.history.cluster_state import ClusterState
-from sunder.nemeses.fault import Evidence, Fault
+from sunder.nemeses.fault import Action, Evidence
 
 
 class _JumpingSelector(selectors.DefaultSelector):
@@ -33,7 +33,9 @@ class VirtualWorld:
     restart_ns = 0
 
     def __init__(
-        self, nodes: tuple[str, ...] = ("n1", "n2", "n3"), injected: Callable[[Fault], Evidence] | None = None
+        self,
+        nodes: tuple[str, ...] = ("n1", "n2", "n3"),
+        injected: Callable[[Action], Evidence] | None = None,
     ) -> None:
         self.nodes = nodes
         self._injected = injected
@@ -84,7 +86,7 @@ class VirtualWorld:
     async def cluster_state(self) -> ClusterState:
         return ClusterState()
 
-    async def inject(self, fault: Fault, until_ns: int = 0) -> Evidence:
+    async def inject(self, fault: Action, until_ns: int = 0) -> Evidence:
         assert self._injected is not None, f"no fault was expected: {fault}"
         return self._injected(fault)
 

@@ -23,13 +23,13 @@ from foreign_image import IMAGE, Tiny
 from silent_engine import silent_engine
 
 from sunder.harness.common import limits
-from sunder.harness.config.configuration import resolve
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.build import build_world
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers import engine
 from sunder.harness.worlds.containers.engine import labels, new_run
 from sunder.harness.worlds.containers.reap import remove
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.nemeses.fault import Kill, Restart
 
@@ -59,7 +59,7 @@ def scene(chosen: dict[str, object]) -> None:
 
 def main(kind: str, withheld: int) -> None:
     limits.limited, limits.in_thread = shorten(limits.limited), shorten(limits.in_thread)
-    SYSTEMS["tiny"] = Tiny
+    DATABASES["tiny"] = Tiny
     chosen: dict[str, object] = {"system": "tiny", "nodes": 1, "nemesis": "kill", "seed": 1}
     run = new_run()
     with tempfile.TemporaryDirectory() as folder, docker_engine() as client:

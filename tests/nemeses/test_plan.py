@@ -13,11 +13,11 @@ from sunder.harness.common.draws import Draws
 from sunder.nemeses import clock, membership, partition
 from sunder.nemeses.fault import (
     FAMILIES,
+    Action,
     CutOffClients,
     Disruption,
     Drift,
     FailFsync,
-    Fault,
     HealPartition,
     Impair,
     Join,
@@ -296,7 +296,7 @@ def test_a_rolling_restart_stops_every_node_once_and_never_two_at_a_time() -> No
     assert seen >= 3
 
 
-def varied(seed: int, *families: str, time_s: int = 60) -> list[Fault]:
+def varied(seed: int, *families: str, time_s: int = 60) -> list[Action]:
     scope = Scope(nodes=FIVE, keys=("k0", "k1"))
     weights = dict.fromkeys(families, 1)
     return [
@@ -340,7 +340,7 @@ def test_no_other_node_fails_while_a_node_of_a_small_cluster_is_away(seed: int) 
     families = ("partition", "kill", "membership")
     events = scheme(dict.fromkeys(families, 1), scope, [(0, 60 * SECOND)], 10 * SECOND, Draws(seed))
     assert {event.fault.family for event in events if isinstance(event.fault, Disruption)} == set(families)
-    active: set[type[Fault]] = set()
+    active: set[type[Action]] = set()
     for event in events:
         if isinstance(event.fault, Leave):
             assert not active & {HealPartition, Restart}

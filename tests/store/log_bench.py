@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterator
 from typing import Any
 
-from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.common.draws import Draws
+from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace

@@ -8,7 +8,7 @@ from typing import Any
 
 from cluster import Cluster
 
-from sunder.harness.worlds.simulator.world import SimWorld
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import versions
 from sunder.store.config import Config
 from sunder.store.node import Node

@@ -9,9 +9,9 @@ from containers import node_image
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import runner
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.registry import SYSTEMS
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.core import runner
 
 # Some drivers use deprecated functions, or leave connections open.
 pytestmark = [pytest.mark.systems, pytest.mark.filterwarnings("ignore")]
@@ -83,7 +83,7 @@ def image() -> None:
 )
 def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any], verdict: Valid) -> None:
     try:
-        SYSTEMS[system]
+        DATABASES[system]
     except UsageError as missing:
         pytest.skip(str(missing))
     ended = runner.run(

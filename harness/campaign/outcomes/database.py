@@ -15,8 +15,8 @@ from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.jobs import NOT_IDENTITY, Job, JobResult, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.config.settings import Settings
 from sunder.harness.config import configuration
+from sunder.harness.config.settings import Settings
 from sunder.history.limits import printable, short
 
 MISSED = "missed/"

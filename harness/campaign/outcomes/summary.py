@@ -23,13 +23,13 @@ from sunder.harness.campaign.outcomes.database import (
     Row,
     run_name,
 )
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
-from sunder.harness.config import configuration
-from sunder.harness.config.registry import SYSTEMS
 
 Counts = dict[Valid, int]
 
@@ -106,7 +106,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """What the user has waived in any configuration of the night."""
         found: list[str] = []
         for each in self.settings.values():
-            found += [*(each.waive or ()), *(SYSTEMS[each.system].waived if each.system in SYSTEMS else ())]
+            found += [
+                *(each.waive or ()),
+                *(DATABASES[each.system].waived if each.system in DATABASES else ()),
+            ]
             found += [f"all guarantees but {', '.join(each.checkers)}"] if each.checkers else []
         return [*dict.fromkeys(found)]
 

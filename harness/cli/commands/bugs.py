@@ -12,9 +12,9 @@ from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import opened
 from sunder.harness.cli.options import FILE, option, with_plugins
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, unknown
 from sunder.harness.common.yaml_text import read_yaml
-from sunder.harness.common import exits, screen
 
 
 @click.command()

@@ -29,15 +29,15 @@ from sunder.harness.campaign.outcomes.database import MISSED, not_written
 from sunder.harness.campaign.versions import Releases
 from sunder.harness.cli.options import FILE, option, with_plugins, with_workers
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import plugins
+from sunder.harness.config.configuration import BY_KEY, own_settings
 from sunder.harness.planted_bugs.apply import frozen, top
 from sunder.harness.report import lists, results
 from sunder.harness.report.recording import incomplete
 from sunder.harness.report.wording import count
 from sunder.harness.reproduce import capsule
-from sunder.harness.config import plugins
-from sunder.harness.config.configuration import BY_KEY, own_settings
 
 SUMMARY = "summary.md"
 LISTED_MAX = 10

@@ -19,12 +19,12 @@ from sunder.harness.cli.options import (
     with_plugins,
     with_waivers,
 )
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.histories import SUNDER, Checked, FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import histories_within
-from sunder.harness.common import exits, screen
 from sunder.harness.report.explanation import explain_worst
 from sunder.history.limits import short
 

@@ -7,16 +7,16 @@ import click
 
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import option, writing
+from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.compare import measured, plan
 from sunder.harness.compare.measured import summary
 from sunder.harness.compare.page import page
 from sunder.harness.compare.picture import NARROW, WIDE, picture
-from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config import plugins
 from sunder.harness.config.settings import Settings
-from sunder.harness.common import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
-from sunder.harness.config import plugins
 
 PAGE = "index.html"
 PICTURES = {"picture.svg": WIDE, "picture-narrow.svg": NARROW}
@@ -61,13 +61,13 @@ def _write(rows: list[measured.Row], output: Path, command: str) -> None:
 
 def _record(settings: Settings) -> None:
     """Runs the test and saves it, without printing its verdict, because a comparison only measures."""
-    from sunder.harness.core import runner
+    from sunder.harness.config.build import run_settings
 
     recording = Recording.begin(settings)
     running.announce(settings)
     try:
         with running.progress_line() as progress:
-            recording.save_all(runner.run(settings, folder=recording.folder, progress=progress))
+            recording.save_all(run_settings(settings, folder=recording.folder, progress=progress))
     except Exception as problem:
         if isinstance(problem, UsageError | MachineProblem):
             recording.discard()

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from sunder.harness.common.errors import unknown
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import unknown
 from sunder.harness.planted_bugs.apply import top
 
 

@@ -5,18 +5,13 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits, screen
 from sunder.harness.config.configuration import must_exist
-from sunder.harness.config.build import build_world
-from sunder.harness.worlds.containers import provider as containers
-from sunder.harness.worlds.containers.image import build_node_image
-from sunder.harness.worlds.hosts import provider as machines
-from sunder.harness.worlds.hosts.inventory import read_hosts
-from sunder.harness.worlds.vm import doctor as emulated
+from sunder.harness.config.objects import make_world
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.world import Diagnosis
-from sunder.nemeses.fault import DISRUPTIONS, FAMILIES
+from sunder.harness.worlds.containers.image import build_node_image
+from sunder.nemeses.fault import DISRUPTIONS
 
 
 @click.command()
@@ -34,30 +29,9 @@ def doctor(world: str | None, hosts: Path | None) -> int:
     """
     if world is not None:
         must_exist("world", world)
-    if world == "ssh" and hosts is None:
-        raise UsageError(
-            "--world ssh needs hosts: name them in a file and add --hosts FILE (see `sunder docs ssh`)"
-        )
-    if world == "kubernetes":
-        raise UsageError(
-            "doctor cannot examine pods: `sunder run --kubernetes` tries each fault before the test begins"
-        )
-    worlds = [world] if world else ["sim", "docker", "vm", *(["ssh"] if hosts else [])]
-    for name in worlds:
-        show(name, examine(name, hosts))
+    for name in [world] if world else ["sim", "docker", "vm", *(["ssh"] if hosts else [])]:
+        show(name, make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
     return exits.VALID
-
-
-def examine(world: str, hosts: Path | None) -> Diagnosis:
-    """Finds out which faults work in this world. Raises UsageError if the file with the hosts is not valid."""
-    if world == "docker":
-        return containers.examine_containers()
-    if world == "vm":
-        return emulated.examine_emulator()
-    if world == "ssh" and hosts is not None:
-        return machines.examine_hosts(read_hosts(hosts))
-    simulator = build_world(Settings(), 0, None)
-    return Diagnosis({family: simulator.support(family) for family in FAMILIES}, ())
 
 
 def show(world: str, found: Diagnosis) -> None:

@@ -15,11 +15,11 @@ from sunder.harness.cli.options import (
     with_partial,
     with_plugins,
 )
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.common import exits, screen
 from sunder.harness.report.explanation import anomalies_in
 
 MEASURED_MAX = 3

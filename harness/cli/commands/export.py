@@ -6,11 +6,11 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import FILE, option, writing
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.archives import SUFFIX
 from sunder.harness.judging.histories import read_history
 from sunder.harness.judging.sources import history_file
-from sunder.harness.common import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import loading, next_commands
 from sunder.harness.reproduce import capsule as capsules

@@ -1,4 +1,4 @@
-"""`sunder new`: creates a workload, nemesis, checker or system from a template, with a test that passes."""
+"""`sunder new`: creates a workload, checker or system from a template, with a test that passes."""
 
 import keyword
 import re
@@ -11,11 +11,13 @@ from string import Template
 import click
 
 from sunder.harness.cli.options import option
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
 from sunder.harness.common import exits, screen
-from sunder.harness.report import next_steps
+from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import REGISTRIES
+from sunder.harness.report import next_steps
+
+KINDS = ("workload", "checker", "system")
 
 
 class _Template(Template):
@@ -25,11 +27,11 @@ class _Template(Template):
 
 
 @click.command()
-@click.argument("kind", metavar="workload|nemesis|checker|system")
+@click.argument("kind", metavar="workload|checker|system")
 @click.argument("name", metavar="NAME")
 @option("--into", "directory for the files", "DIRECTORY", default=".")
 def new(kind: str, name: str, into: Path) -> int:
-    """Create a workload, nemesis, checker or system of your own.
+    """Create a workload, checker or system of your own.
 
     Writes NAME.py, a small working example to change, and test_NAME.py, a test that passes. Other commands load the
     example with `--plugin NAME.py`. Existing files are never overwritten. For a system, the file is called
@@ -40,8 +42,8 @@ def new(kind: str, name: str, into: Path) -> int:
         sunder run --plugin votes.py --workload votes
         pytest test_votes.py
     """
-    if kind not in PLUGGABLE:
-        raise unknown("kind", kind, PLUGGABLE)
+    if kind not in KINDS:
+        raise unknown("kind", kind, KINDS)
     module = _module(kind, name)
     if kind == "system":
         module = f"{module.removesuffix('_system')}_system"

@@ -13,9 +13,9 @@ from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import NotWritten, opened
 from sunder.harness.cli.options import FILE, count_option, option
+from sunder.harness.common import exits, processes, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.common import exits, processes, scratch, screen
 from sunder.harness.report import results, wording
 from sunder.harness.report.recording import discard_folder
 from sunder.harness.web import site
@@ -166,9 +166,9 @@ def _reap_hosts(path: Path, dry_run: bool) -> tuple[list[str], list[str]]:
     """Cleans up after killed runs on the hosts in a file. Returns descriptions of everything removed, and of all problems.
     Raises UsageError if the file is not valid.
     """
+    from sunder.harness.common.errors import NodeProblem
     from sunder.harness.worlds.hosts import reservations
     from sunder.harness.worlds.hosts.inventory import read_hosts
-    from sunder.harness.common.errors import NodeProblem
 
     removed: list[str] = []
     problems: list[str] = []

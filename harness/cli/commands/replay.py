@@ -14,22 +14,21 @@ from sunder.harness.campaign.config import seeds_of
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, count_option, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.common.errors import positive_seconds
-from sunder.harness.config.settings import REPEATABLE, Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.planted_bugs import apply
+from sunder.harness.report import environment as surroundings
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import next_commands
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.config import configuration, plugins
-from sunder.harness.report import environment as surroundings
 from sunder.harness.reproduce.reseeding import branch, variant
-from sunder.harness.core.outcome import Outcome
 from sunder.history import journal as journals
 from sunder.nemeses import schedule as schedules
 
@@ -190,7 +189,7 @@ def attempt(
 
     Raises UsageError if the replay takes longer than `seconds_max` in the simulator.
     """
-    from sunder.harness.core import runner
+    from sunder.harness.config.build import run_settings
     from sunder.harness.worlds.vm import recordings
 
     simulated = settings.world == "sim"
@@ -207,7 +206,7 @@ def attempt(
             # In the emulated machine, sunder's own work affects the timing of the nodes. Choosing operations and faults is
             # a part of this work. So the repeated run must choose them again, or its history would differ.
             planned = None if repeats and settings.world == "vm" else schedule
-            outcome = runner.run(settings, planned, folder=folder, progress=progress)
+            outcome = run_settings(settings, planned, folder=folder, progress=progress)
     except resource_limits.TimeIsUp:
         raise UsageError(
             f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"

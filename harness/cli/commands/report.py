@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from sunder.harness.cli.commands.check import progress_on
 from sunder.harness.cli.options import FILE, option, with_format, with_limits
+from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.common import exits, screen
 from sunder.harness.report import results
 from sunder.harness.report.recording import write_report
 

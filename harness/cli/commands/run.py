@@ -23,20 +23,21 @@ from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
+from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.config import configuration, fault_schedule, plugins
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
+from sunder.harness.core.outcome import Outcome, Progress
+from sunder.harness.core.plan import plan_faults
 from sunder.harness.judging import run_files
-from sunder.harness.common import exits, processes, screen
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import agreement, costs, coverage, next_steps, results
 from sunder.harness.report.explanation import explain_worst
 from sunder.harness.report.recording import Recording
 from sunder.harness.report.wording import count
-from sunder.harness.config import configuration, fault_schedule, plugins
-from sunder.harness.core.plan import node_names
-from sunder.harness.core.outcome import Outcome, Progress
-from sunder.harness.config.registry import SYSTEMS
 from sunder.history.history import History
 from sunder.history.op import Header
 
@@ -63,7 +64,7 @@ class Run(click.Command):
             configuration.must_exist("system", system)
             rows = [
                 (f"{o.key}={o.metavar or 'true|false'}", o.help)
-                for o in SYSTEMS[system].options().values()
+                for o in DATABASES[system].options().values()
                 if o.description
             ]
             with formatter.section(f"Options of {system} (--option NAME=VALUE)"):
@@ -182,8 +183,8 @@ def execute(settings: Settings, *, as_json: bool) -> int:
 
     If a run in the simulator fails, repeats it to check that the same seed gives the same history.
     """
+    from sunder.harness.config.build import run_settings
     from sunder.harness.reproduce.determinism import SAME
-    from sunder.harness.core import runner
     from sunder.harness.worlds.vm import recordings
 
     recording = Recording.begin(settings)
@@ -191,7 +192,7 @@ def execute(settings: Settings, *, as_json: bool) -> int:
     announce(settings)
     try:
         with processes.interruptible(), progress_line() as progress:
-            outcome = runner.run(settings, folder=folder, progress=progress)
+            outcome = run_settings(settings, folder=folder, progress=progress)
     except KeyboardInterrupt:
         return interrupted(recording, as_json=as_json)
     except Exception as problem:
@@ -241,10 +242,11 @@ def announce(settings: Settings) -> None:
     """Prints the main settings of a run before it starts."""
     mutant = f", with the planted bug {settings.mutant}" if settings.mutant else ""
     faults = ", ".join(settings.nemesis) or "none"
+    nodes = count(len(make_test(settings).nodes) - settings.spares, "node")
     spare = f" and {settings.spares} spare" if settings.spares else ""
     of = "" if settings.system == BUILT_IN else f" of {settings.system}"
     screen.prose(
-        f"{settings.title}: workload {settings.workload}; faults: {faults}; {count(len(node_names(settings)), 'node')}{spare}{of}; "
+        f"{settings.title}: workload {settings.workload}; faults: {faults}; {nodes}{spare}{of}; "
         f"{settings.time_seconds:g} s in {settings.world}{mutant}; seed {settings.seed}",
         sys.stderr,
     )
@@ -449,10 +451,9 @@ def common_errors(history: History) -> list[str]:
 
 def show_plan(settings: Settings) -> int:
     """Prints the faults that a run with these settings would inject."""
-    from sunder.harness.core.plan import faults_of
 
     assert settings.seed is not None
-    screen.lines(fault_schedule.written(faults_of(settings, settings.seed)).rstrip())
+    screen.lines(fault_schedule.written(plan_faults(make_test(settings))).rstrip())
     screen.note(f"seed {settings.seed}; nothing was run")
     return exits.VALID
 
@@ -470,7 +471,7 @@ def list_descriptions(kind: str) -> dict[str, str]:
     """Returns all names of one kind, such as "checker", with their descriptions."""
     known = configuration.REGISTRIES[kind]
     if kind == "system":
-        return {name: SYSTEMS.description(name) for name in known}
+        return {name: DATABASES.describe(name) for name in known}
     if kind == "checker":
         return {name: f"Checks that {GUARANTEES[name]}." if name in GUARANTEES else "" for name in known}
     return {name: each.description for name, each in known.items()}

@@ -9,8 +9,8 @@ from pathlib import Path
 import click
 
 from sunder.harness.cli.options import FILE, option
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
 from sunder.harness.web.site import Server, Site
 
 

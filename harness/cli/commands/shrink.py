@@ -12,10 +12,10 @@ from sunder.harness.cli.commands import replay
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
-from sunder.harness.config.settings import REPEATABLE, Settings
-from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
 from sunder.harness.report import next_steps, results
 from sunder.harness.report.charts.fault_text import describe_fault

@@ -9,23 +9,20 @@ from pathlib import Path
 from typing import Any, cast
 
 import click
-from msgspec.structs import replace
 
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.registry import check_all
 from sunder.harness.cli.options import FILE, count_option
 from sunder.harness.cli.settings_options import with_settings
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import exits, screen
-from sunder.harness.report.wording import count
+from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
-from sunder.harness.core.plan import workload_options
-from sunder.harness.config.build import build_world
-from sunder.harness.core import database as custom
+from sunder.harness.config.build import build_test
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import UNCHANGED, DriverConnection
-from sunder.harness.config.registry import SYSTEMS
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.core.declaration import methods_of
+from sunder.harness.core.world import World
+from sunder.harness.report.wording import count
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
 from sunder.history.op import Header, Op
@@ -33,6 +30,7 @@ from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.workload import Options, Workload
 
 OPERATIONS = 40
 """The number of operations of each workload."""
@@ -63,14 +61,16 @@ def try_(file: Path, **flags: Any) -> int:
     """
     name = plugins.system_in(str(file))
     settings = configuration.resolve({**flags, "system": name, "nemesis": "kill", "seed": 1})
-    system = SYSTEMS[name](settings)
-    assert isinstance(system, custom.System)
-    world = build_world(settings, 1, None, system=system)
-    assert isinstance(world, NodesWorld)
-    working = world.run(_steps(world, system))
+    cluster = Cluster.open(build_test(settings))
+    world, system = cluster.world, cluster.database
+    working = world.run(_steps(cluster))
     if not working:
         return exits.INVALID
-    size = [] if system.nodes else ["--nodes", str(len(world.nodes))]
+    size = (
+        ["--nodes", str(settings.nodes)]
+        if world.nodes == World(nodes=settings.nodes).name_nodes(system)
+        else []
+    )
     own = configuration.own_flags(configuration.own_settings(settings))
     command = shlex.join(["sunder", "run", "--client", str(file), *own, *size])
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
@@ -81,41 +81,41 @@ def try_(file: Path, **flags: Any) -> int:
     if unclear := [name for name in system.workloads if system.lacks_guarantee(name)]:
         example = f'`guarantees = {{"{unclear[0]}": "serializable"}}`'
         screen.prose(
-            f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example} to a class derived from sunder.System."
+            f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example} to a class derived from sunder.Database."
         )
     return exits.VALID
 
 
-async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
+async def _steps(cluster: Cluster) -> list[str]:
     """Tests the database step by step. Returns its workloads if all steps passed."""
-    began = time.monotonic()
+    world, system, began = cluster.world, cluster.database, time.monotonic()
     await world.start()
     _ok("all nodes are ready", began)
-    if not _has_formed(system.formation, began):
+    if not _has_formed(cluster.formation.first, began):
         return []
-    if leader := system.leader_now:
+    if leader := cluster.leader_name:
         screen.out(f"{screen.paint('ok', 'green')}     {leader} leads")
     node = leader or world.nodes[0]  # other nodes may refuse writes
     working: list[str] = []
-    first, suffix, wrong = system.settings, system.suffix, False
+    suffix, wrong = cluster.suffix, False
     for name in system.workloads:
         if system.lacks_guarantee(name):
             continue
         began = time.monotonic()
-        system.settings = replace(system.settings, workload=name)
-        system.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
+        workload = WORKLOADS[name]
+        cluster.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
         try:
-            connection = system.connection(world.transport(node, client="0"), node)
-            await perform(connection, system.settings, system.build_guarantees())
+            connection = cluster.open_connection(name, node, "0")
+            await perform(connection, workload, cluster.test.load, system.guarantees_by_checker(workload))
             if name == "lock":
-                other = system.connection(world.transport(node, client="1"), node)
+                other = cluster.open_connection(name, node, "1")
                 await check_held_lock(connection, other)
         except (Wrong, UsageError, ValueError) as problem:
             screen.prose(f"{screen.paint('wrong', 'red')}  {name}: {problem}")
             wrong = True
         else:
             working.append(name)
-            _ok(f"{name}: {', '.join(custom.methods_of(WORKLOADS[name]))}", began)
+            _ok(f"{name}: {', '.join(methods_of(workload))}", began)
     if others := tuple(each for each in world.nodes if each != node):
         for what, fault in (("killed", Kill(others)), ("serve again", Restart(others))):
             began = time.monotonic()
@@ -127,15 +127,15 @@ async def _steps(world: NodesWorld, system: custom.System) -> list[str]:
                 return []
             _ok(f"{', '.join(others)} {what}", began)
         began = time.monotonic()
-        system.settings = first
-        if not await _forms_again(system, began):
+        if not await _forms_again(cluster, began):
             return []
     return [] if wrong else working
 
 
-async def _forms_again(system: custom.System, began: float) -> bool:
+async def _forms_again(cluster: Cluster, began: float) -> bool:
     """Prints whether the nodes share their data after a restart. An open port does not show that a node works."""
-    formed, had_markers = await system.prove_formation(), bool(system.formation and system.formation.saw)
+    formation, system = cluster.formation, cluster.database
+    formed, had_markers = await formation.prove(), bool(formation.first and formation.first.saw)
     while had_markers and formed.unmarked:
         if time.monotonic() > began + max(system.restart_seconds, system.last_read_seconds):
             screen.prose(
@@ -143,7 +143,7 @@ async def _forms_again(system: custom.System, began: float) -> bool:
             )
             return False
         await asyncio.sleep(1)
-        formed = await system.prove_formation()
+        formed = await formation.prove()
     return _has_formed(formed, began, "after the restart, ")
 
 
@@ -162,9 +162,10 @@ def _ok(what: str, began: float) -> None:
     screen.out(f"{screen.paint('ok', 'green')}     {what}  {time.monotonic() - began:.1f} s")
 
 
-async def perform(connection: DriverConnection, settings: Settings, guarantees: dict[str, object]) -> None:
+async def perform(
+    connection: DriverConnection, workload: Workload, options: Options, guarantees: dict[str, object]
+) -> None:
     """Performs the first operations of a workload one after another. Raises Wrong if they fail or break a guarantee."""
-    workload, options = WORKLOADS[settings.workload], workload_options(settings)
     kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
     recorder = Recorder(kept, time.monotonic_ns)
     client = workload.invoker(connection, 0, options)

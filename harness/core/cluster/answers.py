@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from sunder.workloads.connection import Siblings, Value
 import re
 from collections.abc import Sequence
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError
+from sunder.workloads.connection import Siblings, Value
 
 RETURNS: dict[str, tuple[Any, str]] = {
     "read": (Value | None, "a whole number, text or None"),

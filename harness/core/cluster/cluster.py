@@ -2,31 +2,30 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-from functools import partial
-from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.cluster.formation import Formation
-from sunder.harness.core.cluster.members import Members
-from sunder.harness.core.database import Database
-from sunder.harness.core.test import Test
-from sunder.harness.core.world import NodeControl, RunningWorld
-from sunder.history.op import READER
-from sunder.workloads.several import parts_of
 import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from contextvars import ContextVar
+from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.client import Client, Node, has_leader
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.cluster.formation import Formation
+from sunder.harness.core.cluster.members import Members
+from sunder.harness.core.database import Database
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import NodeControl, RunningWorld
+from sunder.history.op import READER
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.several import parts_of
 
 CLOSE_S = 1.0
 LOOK_S = 0.25
@@ -117,7 +116,9 @@ class Cluster:
             return database.software
         if database.release:
             return {database.name: Path(database.release).name}
-        found = await concurrently(self.running(node).software(database.packages) for node in self.world.nodes)
+        found = await concurrently(
+            self.running(node).software(database.packages) for node in self.world.nodes
+        )
         return {name: version for each in found for name, version in each.items()}
 
     async def explain_obstacle(self, node: Node) -> str:
@@ -162,7 +163,9 @@ class Cluster:
             number=None if number is None else first + number,
         )
 
-    def connection_to(self, choose: Callable[[Node | None], Node | None], workload: str = "") -> DriverConnection:
+    def connection_to(
+        self, choose: Callable[[Node | None], Node | None], workload: str = ""
+    ) -> DriverConnection:
         """Returns a connection for sunder's own requests, which are not in the history."""
         connect = partial(self.world.transport, client=OPERATOR)
         return DriverConnection(self.client, choose, connect, workload=workload, suffix=self.suffix)

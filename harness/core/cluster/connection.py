@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
-from sunder.workloads.connection import Value
-from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
-from sunder.harness.core.transport import Transport
-from sunder.workloads.connection import Definite, Indefinite, Siblings
 import asyncio
-import contextlib
 import inspect
 import logging
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from functools import partial
-from itertools import count
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, ClassVar, NamedTuple, Self, cast
-
-from msgspec.structs import replace
+from typing import Any
 
 from sunder.checkers.models import MODELS
-from sunder.harness.common.options import Option, declared, option
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
 from sunder.harness.core.cluster.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.core.properties import Property, Violated
+from sunder.harness.core.transport import Transport
 from sunder.history.op import GARBLED, NO_CONNECTION
+from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
 
 EMPTY_AT_FIRST = frozenset(
     {"register", "set", "cas-register", "counter", "append", "wr", "long-fork", "watch"}
@@ -432,5 +426,3 @@ def _wrong_line(problem: BaseException | None, client: type[Client]) -> str:
     if last.filename == __file__:  # the client has no such method, or the method takes other arguments
         return Path(file).name
     return f"{Path(file).name}, line {last.lineno}" if last.filename == file else ""
-
-

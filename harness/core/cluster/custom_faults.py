@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
-from sunder.harness.common.tasks import from_each
 import asyncio
-import re
-import shlex
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar, Literal
+from typing import Any
 
 import msgspec
 
-from sunder.harness.common.options import Option, declared
-from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.common.options import Option
+from sunder.harness.common.tasks import from_each
 from sunder.harness.core.client import Node, describe
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, command_that_heals, with_variables
 from sunder.harness.core.world import Unsupported
-from sunder.nemeses import custom
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
-from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS, Evidence
+from sunder.nemeses.fault import Evidence
 
 POLL_S = 0.1
 

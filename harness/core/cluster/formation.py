@@ -12,15 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.models import MODELS
-from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.tasks import concurrently, explained
 from sunder.harness.core.client import describe
+from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.core.properties import Violated, properties_of
-from sunder.harness.common.tasks import explained
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.tasks import concurrently
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
 

@@ -6,7 +6,6 @@ checkers of the workload never see their keys.
 
 from __future__ import annotations
 
-from sunder.workloads.several import parts_of
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -16,6 +15,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.several import parts_of
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from sunder.harness.core.world import NodeControl, State
 import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
-from shlex import quote
 from typing import TYPE_CHECKING, Any, Literal
 
 from sunder.checkers.health.faults import UNCONFIRMED
-from sunder.harness.core.client import Node, describe
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
+from sunder.harness.core.client import Node, describe
+from sunder.harness.core.world import NodeControl, State
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume
@@ -127,7 +126,9 @@ class Members:
             raise ValueError(f"{name} is a member already")
         running = self._cluster.running(name)
         if self._stages[name] == "away":
-            await self._cluster.world.inject(Resume((name,)))  # otherwise, a pause would continue in the new process
+            await self._cluster.world.inject(
+                Resume((name,))
+            )  # otherwise, a pause would continue in the new process
             await running.wipe()
             await self._ask(self._database.join, name)
             members = [each for each in self._cluster.world.nodes if self._stages.get(each) != "away"]

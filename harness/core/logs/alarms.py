@@ -14,12 +14,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
-from sunder.harness.core.logs import log_lines, stack_traces
 from sunder.harness.core.database import Database
+from sunder.harness.core.logs import log_lines, stack_traces
 from sunder.harness.core.world import Output, RunningWorld
-from sunder.history.alarms import Processes
+from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Processes, Remark
 from sunder.history.recorder import Recorder
-from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Remark
 
 MATCHES_MAX = 50
 """The maximum number of alarms of each kind that are recorded for each node."""

@@ -5,7 +5,6 @@ arrive, so that the final reads do not report them as lost. The answers may be s
 observations of the process PROBE, and not as reads by clients.
 """
 
-from sunder.harness.core.guarantees import needs_short_lived_keys
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -19,6 +18,7 @@ from sunder.checkers.health.agreement import Round
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.checkers.verdict import Undecidable
+from sunder.harness.core.guarantees import needs_short_lived_keys
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.session import Session
 from sunder.history.journal import MemoryJournal, read_journal

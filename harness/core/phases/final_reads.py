@@ -1,14 +1,13 @@
 """The last phase of a run: nodes report what they store, and clients read every key."""
 
-from sunder.harness.core.cluster.backup import restored_markers
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
 from sunder.checkers.health.faults import BACKUP
+from sunder.harness.core.cluster.backup import restored_markers
 from sunder.harness.core.phases.comparison import READERS, final_keys
-from sunder.harness.core.inspector import OBSERVE_EVERY_NS
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.phases.recovery import RETRY_NS
 from sunder.harness.core.session import Session
@@ -120,9 +119,7 @@ async def _side_by_side(
 async def _read_through(session: Session, key: str, node: str, reader: str = READER) -> Op:
     """Makes the final read of a key through this node, and returns its completion."""
     client, recorder = session.invoker(reader, node), session.recorder
-    op = client.prepare(
-        Op(reader, "invoke", session.workload.final_f, key, node=node, meta={"final": True})
-    )
+    op = client.prepare(Op(reader, "invoke", session.workload.final_f, key, node=node, meta={"final": True}))
     done = recorder.complete(await client.invoke(recorder.invoke(op), recorder))
     client.close()
     return done

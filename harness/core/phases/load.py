@@ -91,14 +91,17 @@ class Load:
             faults = scripted(schedule, lateness_max_ns=LATENESS_NS_MAX)
             return time_limit(self._faults_end_ns, as_long_as(faults, self._operations()))
         return any_of(
-            time_limit(test.time_ns, self._operations()), time_limit(self._faults_end_ns, self._faults(planned))
+            time_limit(test.time_ns, self._operations()),
+            time_limit(self._faults_end_ns, self._faults(planned)),
         )
 
     def _operations(self) -> Generator:
         test, options = self._test, self._test.load
         if guarantees.needs_short_lived_keys(test.database, test.workload):
             options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
-        return shaped(test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families)
+        return shaped(
+            test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families
+        )
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))

@@ -2,21 +2,18 @@
 
 import asyncio
 from contextlib import aclosing
-from sunder.harness.core.inspector import OBSERVE_EVERY_NS
-from sunder.harness.core.cluster.cluster import LOOK_S
-from sunder.harness.core.properties import properties_of
-from functools import partial
 from typing import Any, cast
 
 import msgspec
 
 from sunder.checkers.health.properties import Calls, stopped
-from sunder.harness.core.phases.load import Load
-from sunder.harness.core.session import Session
-from sunder.harness.core.outcome import Progress
+from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
-from sunder.harness.core.properties import Violated
-from sunder.history.op import PROBE
+from sunder.harness.core.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.phases.load import Load
+from sunder.harness.core.properties import Violated, properties_of
+from sunder.harness.core.session import Session
 from sunder.workloads.connection import Definite, Indefinite
 
 STATE_EVERY_OBSERVATIONS = 4
@@ -75,7 +72,9 @@ class Observation:
             ]
         if session.test.observes:
             self._tasks = [
-                session.world.spawn(session.inspector.watch(node, lambda: self._goes_on), name=f"observe-{node}")
+                session.world.spawn(
+                    session.inspector.watch(node, lambda: self._goes_on), name=f"observe-{node}"
+                )
                 for node in session.world.nodes
             ]
             session.world.spawn(self._observe_cluster(), name="watch")
@@ -156,8 +155,8 @@ class Observation:
     async def _observe_cluster(self) -> None:
         """Records the state of all nodes and links, and reports the progress."""
         session = self._session
-        # Observations are slow in a deterministic world of real nodes. There, hardly anything but faults changes the state, and the nemesis already records the
-        # state before and after each fault.
+        # Observations are slow in a deterministic world of real nodes. There, hardly anything but faults changes the
+        # state, and the nemesis already records it before and after each fault.
         regularly = session.test.world.simulated or not session.test.world.deterministic
         turn = 0
         while self._goes_on:

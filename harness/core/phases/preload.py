@@ -5,14 +5,13 @@ import random
 from collections.abc import Iterator
 from contextlib import closing
 from functools import lru_cache
-from typing import cast
 
 import msgspec
 
 from sunder.checkers.health.preload import ReadBack
-from sunder.harness.core.session import Session
-from sunder.harness.core.outcome import Progress
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.session import Session
 from sunder.history.op import READER
 from sunder.workloads.connection import Connection, Definite, Indefinite
 
@@ -68,9 +67,7 @@ async def _written(session: Session, connection: Connection, key: str, value: st
         except (Definite, Indefinite) as problem:
             error = str(problem)
             await session.world.sleep(RETRY_NS)
-    raise NodeProblem(
-        f"the database cannot store {session.test.preload_mb} MB: {key} failed with {error}"
-    )
+    raise NodeProblem(f"the database cannot store {session.test.preload_mb} MB: {key} failed with {error}")
 
 
 async def read_preloaded(session: Session) -> None:

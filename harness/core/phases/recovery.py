@@ -1,15 +1,14 @@
 """The third phase of a run: all faults have ended, and the system recovers and serves clients again."""
 
-from sunder.harness.core.guarantees import compares_replicas
 from itertools import islice
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError
-from sunder.harness.core.phases.comparison import Comparison, final_keys
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.phases.comparison import Comparison, final_keys
 from sunder.harness.core.session import Session
-from sunder.harness.common.errors import NodeProblem
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skipped
 from sunder.history.op import Op

@@ -60,7 +60,9 @@ class DynamoClient(Client):
     ) -> Siblings | None:
         return await self._change("DELETE", key, b"", context, _query(w=w, pw=pw))
 
-    async def _change(self, method: str, key: str, body: bytes, context: str | None, query: str) -> Siblings | None:
+    async def _change(
+        self, method: str, key: str, body: bytes, context: str | None, query: str
+    ) -> Siblings | None:
         more = f"X-Causal-Context: {context}\r\n" if context else ""
         target = f"{_path(key)}?returnbody={str(self.returnbody).lower()}{query}"
         status, siblings = await self._ask(build_request(method, target, self._node, body, more))

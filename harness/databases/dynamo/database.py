@@ -106,7 +106,7 @@ class Dynamo(Database, Simulated):
     def problems(self) -> Iterator[str]:
         world = self.test.world
         if isinstance(world, RealWorld) and world.uses_images(self):
-            yield "the built-in store has no image, so these nodes need a client of their own: add --client FILE (see `sunder docs your-database`)"
+            yield "these nodes do not run the built-in store, so they need a client: add --client FILE (see `sunder docs your-database`)"
         yield from self.settings.problems(self.test)
 
     async def change_members(self, cluster: Cluster, change: RingFault) -> Evidence:
@@ -183,9 +183,9 @@ class Dynamo(Database, Simulated):
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
         o, test, families = self.settings, self.test, set(self.test.families)
-        promised: dict[str, Any] = {"availability": True, **of_nodes(self, test.families)}
+        guaranteed: dict[str, Any] = {"availability": True, **of_nodes(self, test.families)}
         if o.mode == "siblings":
-            promised |= {
+            guaranteed |= {
                 "lost_writes": "causal",
                 "siblings": True,
                 "resurrection": True,
@@ -194,52 +194,52 @@ class Dynamo(Database, Simulated):
             }
             if families <= KEEP_DISKS:
                 if workload.name == "sessions" or self._quorums_overlap():
-                    promised["sessions"] = self._sessions()
-                promised["durability"] = {"w": o.w, "pw": o.pw}
+                    guaranteed["sessions"] = self._sessions()
+                guaranteed["durability"] = {"w": o.w, "pw": o.pw}
         else:
             # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
             # timestamp may not be the last one written.
             skewed = not test.world.simulated or "clock" in families
-            promised["lost_writes"] = "lww-skewed" if skewed else "lww"
+            guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
             # If clocks differ and a disk is lost, a deleted value may return.
             if not skewed or not LOSE_DISKS & families:
-                promised["resurrection"] = True
-        promised["convergence"] = self._convergence()
+                guaranteed["resurrection"] = True
+        guaranteed["convergence"] = self._convergence()
         if LOSE_DISKS & families and (o.read_repair != "blocking" or o.r < o.w):
             # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
             # the set.
-            promised.pop("set_full", None)
+            guaranteed.pop("set_full", None)
         if test.unrestricted and families & set(DESTRUCTIVE):
             for name in LOSSES:
-                promised.pop(name, None)
-        return promised
+                guaranteed.pop(name, None)
+        return guaranteed
 
     def _convergence(self) -> dict[str, Any]:
         """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
         o, test, families = self.settings, self.test, set(self.test.families)
-        promised: dict[str, Any] = {
+        guaranteed: dict[str, Any] = {
             "after": self._converges_after(),
             "bound_seconds": test.recovery_time_seconds,
             "comes_to_rest": o.anti_entropy,
         }
         if o.mixed_hashes:
-            promised["same_hashes"] = False
+            guaranteed["same_hashes"] = False
         if test.convergence_max_seconds is not None:
-            promised["seconds_max"] = test.convergence_max_seconds
+            guaranteed["seconds_max"] = test.convergence_max_seconds
         if o.reap_after_seconds <= test.time_seconds + CLOCK_SKEW_SECONDS_MAX:
             # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
             # replica.
-            promised |= {"reaps": True, "comes_to_rest": False}
+            guaranteed |= {"reaps": True, "comes_to_rest": False}
         if self.converges:
-            promised["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
+            guaranteed["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
         if "membership" in families:
             # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a
             # replaced node has stored are lost.
-            promised |= {"delivery": False, "one_ring": True}
+            guaranteed |= {"delivery": False, "one_ring": True}
         if LOSE_DISKS & families:
             # Hints on a lost disk are never delivered.
-            promised["delivery"] = False
-        return promised
+            guaranteed["delivery"] = False
+        return guaranteed
 
     def _converges_after(self) -> str:
         """Returns the mechanism that makes the home replicas of a key agree.

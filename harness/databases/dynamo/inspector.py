@@ -96,7 +96,9 @@ class DynamoInspector(Inspector):
     async def before_final_reads(self, keys: Sequence[str]) -> None:
         for probe in self._probes.values():
             if await self._ask(probe, "homes", keys=[*keys]) is not None:
-                self.recorder.observe("quorums", {name: getattr(self._options, name) for name in ("r", "w", "pr", "pw")})
+                self.recorder.observe(
+                    "quorums", {name: getattr(self._options, name) for name in ("r", "w", "pr", "pw")}
+                )
                 break
         await self._ask_all("hints", "replica", stage="quiet")
 
@@ -124,9 +126,7 @@ class DynamoInspector(Inspector):
             answer: Any = await (method() if keys is None else method(keys))
         except (Refused, Silence) as problem:
             self.recorder.invoke(invocation)
-            self.recorder.complete(
-                invocation.completed("fail", error=str(problem) or type(problem).__name__)
-            )
+            self.recorder.complete(invocation.completed("fail", error=str(problem) or type(problem).__name__))
             return None
         more: dict[str, Any] = {}
         if f == "replica":
@@ -157,4 +157,3 @@ class DynamoInspector(Inspector):
         if any(digest is None for digest in digests.values()):
             return None
         return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}
-

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from sunder.nemeses.membership import RingFault
 from contextlib import closing
 from typing import Any
 
 import msgspec
 
-from sunder.harness.core.transport import build_request, split_response
-from sunder.harness.core.world import BY_THE_SYSTEM, SystemFault, Unsupported, World
-from sunder.harness.core.transport import Refused, Silence
-from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, Restart, SettleRing, tag_of
+from sunder.harness.core.transport import Refused, Silence, build_request, split_response
+from sunder.harness.core.world import RunningWorld, Unsupported
+from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, Restart, SettleRing
+from sunder.nemeses.membership import RingFault
 
 ASK_NS = 1_000_000_000
 LOOK_EVERY_NS = 250_000_000
@@ -27,7 +25,7 @@ Ring = dict[str, Any]
 class RingOperator:
     """Makes membership changes, and waits until they are complete."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: RunningWorld) -> None:
         self._world = world
 
     async def inject(self, fault: RingFault) -> Evidence:

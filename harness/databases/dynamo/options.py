@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from sunder.harness.core.test import Test
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Literal
@@ -10,6 +9,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from sunder.harness.common.options import Help
+from sunder.harness.core.test import Test
 from sunder.nemeses.fault import DESTRUCTIVE
 
 Mode = Literal["siblings", "lww"]

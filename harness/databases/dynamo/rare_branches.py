@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder import store
-from sunder.harness.common.options import Option, form_of
 from sunder.harness.common.draws import Draws
+from sunder.harness.common.options import Option, form_of
 from sunder.store.config import Config
 from sunder.store.knobs import Knob
 

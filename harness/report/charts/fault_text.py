@@ -12,10 +12,10 @@ from sunder.nemeses.base import Link
 TEXT_MAX = 160
 
 
-def requested(o: Operation) -> faults.Fault | None:
+def requested(o: Operation) -> faults.Action | None:
     """Returns the fault of a nemesis operation. Returns None if another tool recorded the operation in its own format."""
     try:
-        return msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Fault)
+        return msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Action)
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
 
@@ -28,7 +28,7 @@ def label(o: Operation) -> str:
     return o.f if o.invoke.value is None else f"{o.f} {plain(o.invoke.value, TEXT_MAX)}"
 
 
-def describe_fault(fault: faults.Fault, nodes: Sequence[str]) -> tuple[dict[str, str], str]:
+def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str, str], str]:
     """Returns the fault's effect on each node, and a label for the whole fault."""
     name = faults.tag_of(fault)
     links: Iterable[Link] = getattr(fault, "blocked", getattr(fault, "links", ()))
@@ -74,7 +74,7 @@ def _joined(fault: str, words: Mapping[str, str]) -> str:
     return " ".join((fault, *(f"{node} {word}" for node, word in words.items())))
 
 
-def _parameters(fault: faults.Fault) -> str:
+def _parameters(fault: faults.Action) -> str:
     """Describes the fields of a fault or heal that differ from their defaults, except for its nodes."""
     said: list[str] = []
     for field in msgspec.structs.fields(fault):

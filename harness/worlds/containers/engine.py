@@ -15,10 +15,10 @@ import requests
 import urllib3.exceptions
 
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import unique_id
 from sunder.harness.worlds.nodes.agents.guard import RESTORED
 from sunder.harness.worlds.nodes.program import HOME
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 from sunder.history.cluster_state import OUT_OF_MEMORY
 

@@ -18,6 +18,8 @@ import msgspec
 
 from sunder.harness.common import limits
 from sunder.harness.common.processes import is_alive
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.harness.worlds.containers.compose import Service
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
@@ -42,8 +44,6 @@ from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive, pack
-from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support
 
 CONDITION_S = 120.0
 """The maximum time to wait for a service that other services depend on."""

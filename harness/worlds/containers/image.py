@@ -20,8 +20,9 @@ from typing import Any
 
 import docker.errors
 
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import limits, processes, scratch
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     BUILD_S,
@@ -35,9 +36,7 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.nodes.dependencies import REQUIRED, fetch, requirements
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
-from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.worlds.nodes.provider import pack
-from sunder.harness.common.errors import NodeProblem
 
 IMAGE = "sunder-node"
 SYSTEM_IMAGE = "sunder-system"

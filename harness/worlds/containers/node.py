@@ -17,6 +17,7 @@ from typing import Any, ClassVar
 import docker.errors
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS
+from sunder.harness.core.world import Reply, State
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     ContainerShell,
@@ -26,9 +27,7 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.nodes.node import POLL_S_MAX, SHARED_FOLDERS, NotReady, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import VERSION, Program
-from sunder.harness.core.world import Reply
 from sunder.harness.worlds.processes import Signal
-from sunder.harness.core.world import State
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
 
 SDK_FILE = "/sunder-assertions.jsonl"

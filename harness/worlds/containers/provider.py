@@ -17,6 +17,8 @@ import docker.errors
 import docker.types
 
 from sunder.harness.common import processes, scratch
+from sunder.harness.core.declaration import DIRECTORY
+from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.compose import DEFAULT, Project, Service
 from sunder.harness.worlds.containers.engine import (
@@ -37,11 +39,9 @@ from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, re
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
-from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, archive
 from sunder.harness.worlds.nodes.remote import Remote
-from sunder.harness.core.world import Check, Diagnosis, Support
 
 T = TypeVar("T")
 
@@ -49,8 +49,6 @@ LOGGER = logging.getLogger(__name__)
 
 
 class Containers(Provider):
-    name = "docker"
-
     def __init__(
         self,
         nodes: Iterable[str],

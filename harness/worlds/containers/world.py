@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from sunder.harness.common import screen
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
 from sunder.harness.worlds.real import RealWorld, has_program
-import sys
-from sunder.harness.common import screen
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.containers.compose import Project
@@ -52,13 +52,14 @@ class ContainerWorld(RealWorld):
 
     def problems(self, test: Test) -> Iterator[str]:
         yield from super().problems(test)
-        database = test.database
-        if database.start_order != "together" and self.find_compose_file(database):
-            yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {database.name}"
+        name = test.database.name
+        if test.database.start_order != "together" and self.find_compose_file(test.database):
+            yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {name}"
 
     def missing(self, database: Database) -> Iterator[str]:
         if not (has_program(database) or self.uses_images(database)):
-            yield f"{database.name} does not say where its nodes come from: add --compose FILE or --containers NAMES, or `image` to its class"
+            remedy = "add --compose FILE or --containers NAMES, or `image` to its class"
+            yield f"{database.name} does not say where its nodes come from: {remedy}"
 
     def _provide_images(self, test: Test, folder: Path, tools: str, *, keep: bool) -> Provider:
         """Returns the provider of containers with the database's own images. `tools` is the image that injects faults."""
@@ -112,7 +113,12 @@ class Docker(ContainerWorld):
             provider = self._provide_images(test, folder, image, keep=keep)
         else:
             provider = Containers(
-                test.nodes, image, folder, families=test.families, leave_running=keep, isolated=database.isolated
+                test.nodes,
+                image,
+                folder,
+                families=test.families,
+                leave_running=keep,
+                isolated=database.isolated,
             )
         provider.stays_reachable = keep
         return provider

@@ -10,8 +10,8 @@ import threading
 import warnings
 from typing import Any, cast
 
-from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.hosts.inventory import Host
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")  # ignore warnings that paramiko imports deprecated ciphers

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from sunder.harness.worlds.nodes.program import SITE
 import asyncio
 import logging
 import platform
@@ -11,6 +10,9 @@ from contextlib import closing
 from pathlib import Path
 
 from sunder.harness.common import limits, scratch
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.service import ServiceNode
@@ -22,10 +24,7 @@ from sunder.harness.worlds.nodes.mechanism import common
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import SITE, Program
 from sunder.harness.worlds.nodes.provider import Provider, pack
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import write_file
-from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Check, Diagnosis, Support
 
 LOGGER = logging.getLogger(__name__)
 
@@ -33,9 +32,7 @@ UPLOAD_S = 300.0
 
 
 class Hosts(Provider):
-    def __init__(
-        self, hosts: Mapping[str, Host], run_folder: Path, *, packages: Iterable[str] = ()
-    ) -> None:
+    def __init__(self, hosts: Mapping[str, Host], run_folder: Path, *, packages: Iterable[str] = ()) -> None:
         """`hosts` maps the names of nodes to their hosts.
 
         `packages` are Debian packages that the hosts must have.

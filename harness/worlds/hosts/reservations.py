@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import is_alive, unique_id
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.shell import HostShell, on_each
 from sunder.harness.worlds.nodes.agents import host as agent
 from sunder.harness.worlds.nodes.lease import LEASE_S
-from sunder.harness.common.errors import NodeProblem
 
 AGENT_S = 30.0
 PYTHON = (3, 11)

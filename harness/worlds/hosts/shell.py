@@ -11,11 +11,11 @@ from concurrent.futures import wait
 from typing import TypeVar
 
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.hosts.connection import Connection, Unreachable
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.agents.host import LEASE, MARK
 from sunder.harness.worlds.nodes.lease import Lease, Tunnel
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 
 T = TypeVar("T")

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from sunder.harness.common.errors import UsageError
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
 from sunder.harness.worlds.real import RealWorld, has_program
-from sunder.harness.common.errors import UsageError
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.provider import Provider

@@ -18,10 +18,9 @@ from urllib.parse import urlsplit
 import msgspec
 import urllib3
 
-from sunder.harness.common.errors import UsageError
-from sunder.harness.worlds.kubernetes import EVENT
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.world import Reply
+from sunder.harness.worlds.kubernetes import EVENT
 
 ANSWER_S = 10.0
 """The maximum time for an answer of the API server."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from sunder.harness.worlds.kubernetes.world import Kubernetes
 from typing import TYPE_CHECKING, ClassVar, cast
 
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.client import Node
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.fault import Fault
+from sunder.harness.worlds.kubernetes.world import Kubernetes
 from sunder.harness.worlds.nodes.agents.host import BLOCKS
 
 if TYPE_CHECKING:  # every run imports this file, because it knows the names of all faults

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply
 from sunder.harness.worlds.kubernetes.cluster import KubernetesProblem, Pod
 from sunder.harness.worlds.kubernetes.helpers import AGENTS, Helpers
 from sunder.harness.worlds.nodes.agents.host import HOME
@@ -23,9 +25,7 @@ from sunder.harness.worlds.nodes.node import (
     reason_in,
 )
 from sunder.harness.worlds.nodes.program import Program
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
-from sunder.harness.core.world import Reply
 from sunder.harness.worlds.processes import Signal
 from sunder.history.alarms import DELETED_POD
 from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED, STOPPED

@@ -14,12 +14,11 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.common.errors import UsageError
-from sunder.harness.common.yaml_text import read_documents
 from sunder.harness.common import screen
+from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.yaml_text import read_documents
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem
 from sunder.harness.worlds.kubernetes.helpers import CUT_S, IMAGES, POLL_S, START_S, manifest
-from sunder.harness.common.errors import NodeProblem
 
 KEPT_S = CUT_S
 """How long the objects exist if the harness cannot postpone the deadline, for example because a fault cuts it off."""

@@ -10,6 +10,9 @@ from functools import partial
 from pathlib import Path
 
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.harness.worlds.kubernetes import OPERATOR
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem, Pod, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import CUT_S, HEAL_S, START_S, Helpers
@@ -24,10 +27,7 @@ from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.observer import probe_links
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.tasks import concurrently
 from sunder.harness.worlds.processes import mechanisms
-from sunder.harness.core.world import Support
 from sunder.nemeses.fault import FAMILIES
 
 LOGGER = logging.getLogger(__name__)
@@ -36,8 +36,6 @@ TRY_S = 60.0
 
 
 class Pods(Provider):
-    name = "kubernetes"
-
     def __init__(
         self,
         nodes: Iterable[str],

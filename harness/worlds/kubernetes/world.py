@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis
-from sunder.harness.worlds.real import RealWorld, has_program
+from sunder.harness.worlds.real import RealWorld
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.provider import Provider

@@ -7,11 +7,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import agents
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME
 from sunder.harness.worlds.nodes.provider import pack
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import print_file
 
 ANSWER_S = 15

@@ -6,8 +6,6 @@ methods of the client then run in this copy.
 
 from __future__ import annotations
 
-from sunder.workloads.connection import Definite, Indefinite
-from sunder.harness.worlds.nodes.transport import NodeTransport
 import asyncio
 import contextlib
 import ctypes
@@ -30,8 +28,10 @@ from typing import Any, ClassVar
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster.connection import hide_messages
+from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
+from sunder.workloads.connection import Definite, Indefinite
 
 PR_SET_PDEATHSIG = 1
 """The option of `prctl` that kills a process when its parent exits. Without it, paused clients would stay forever."""
@@ -88,7 +88,10 @@ class ClientProcesses:
         client = self._client
         methods = {name for name, _ in inspect.getmembers(client, callable) if name[0] != "_"}
         members = {name: _remote(name, getattr(client, name)) for name in methods - vars(_Remote).keys()}
-        own = {"processes": self, "timeout_seconds": self._options.get("timeout_seconds", client.timeout_seconds)}
+        own = {
+            "processes": self,
+            "timeout_seconds": self._options.get("timeout_seconds", client.timeout_seconds),
+        }
         return type("Client", (_Remote,), {**members, **own, "__module__": client.__module__})
 
     def start(self, number: int) -> tuple[int, Connection]:
@@ -173,7 +176,12 @@ class _Remote(Client):
         try:
             attributes = {"hold_seconds": self.hold_seconds}
             self._pipe.send(
-                (method, arguments, keywords, attributes | ({"number": self.number} if method == "open" else {}))
+                (
+                    method,
+                    arguments,
+                    keywords,
+                    attributes | ({"number": self.number} if method == "open" else {}),
+                )
             )
             answer, *problem = self._pipe.recv()
         except (OSError, EOFError):

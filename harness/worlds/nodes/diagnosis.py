@@ -1,5 +1,6 @@
 """Lists the ways to inject faults into real nodes, and finds out which of them work on a machine."""
 
+from sunder.harness.core.world import BY_THE_DATABASE, Support
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
@@ -8,13 +9,12 @@ from sunder.harness.worlds.nodes.mechanisms.links import Partitioner
 from sunder.harness.worlds.nodes.mechanisms.traffic import Traffic
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.processes import mechanisms
-from sunder.harness.core.world import BY_THE_SYSTEM, Support
 from sunder.nemeses.fault import FAMILIES
 
 MECHANISMS: tuple[type[Mechanism], ...] = (Partitioner, Clocks, Traffic, Disks, ClientLinks)
 
 ALWAYS = (
-    BY_THE_SYSTEM,
+    BY_THE_DATABASE,
     *(Support(family, mechanism) for family, mechanism in mechanisms(RunningNode.mechanisms).items()),
 )
 """The families of faults that work on every machine."""

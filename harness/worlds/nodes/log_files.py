@@ -14,8 +14,8 @@ from itertools import takewhile
 from operator import eq
 from shlex import join, quote
 
-from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.core.world import Output, Written
+from sunder.harness.worlds.nodes.remote import Remote
 
 FILES_MAX = 40
 BYTES_MAX = 64_000_000

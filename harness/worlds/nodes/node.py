@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from sunder.harness.worlds import processes
 import asyncio
 import contextlib
 import json
-import logging
 import re
 import shlex
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import ClassVar, NamedTuple, get_args
 
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply, State
+from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
 from sunder.harness.worlds.nodes.listener import Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
-from sunder.harness.core.world import Reply
 from sunder.harness.worlds.processes import Signal, sent
-from sunder.harness.core.world import State
 from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, Exit
 from sunder.history.generator import NEVER
 

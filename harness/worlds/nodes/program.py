@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from sunder.harness.core.declaration import DIRECTORY
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
+
+from sunder.harness.core.declaration import DIRECTORY
 
 VERSION = "SUNDER_VERSION"
 """The environment variable that tells which version of the system a process runs."""

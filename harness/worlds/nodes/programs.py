@@ -184,7 +184,9 @@ class Programs:
         printed = (await node.remote.run("readlink /proc/[0-9]*/exe")).output.split()
         places = tuple(f"{tree}/" for tree in self._release_trees())
         if release and not any(path.startswith(places) for path in printed):
-            raise UsageError(f"{name} runs no program from {release}: name the folder that contains its program")
+            raise UsageError(
+                f"{name} runs no program from {release}: name the folder that contains its program"
+            )
         programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
         for folder in map(Path, self._releases):
             if not any((folder / place / each).exists() for place in ("", "bin") for each in programs):

@@ -13,9 +13,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
+from sunder.harness.core.world import Support
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
-from sunder.harness.core.world import Support
 
 T = TypeVar("T")
 

@@ -1,15 +1,13 @@
 """Keeps a bash shell open in a container or on a host."""
 
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import Reply
 import asyncio
 import secrets
 import shlex
 import socket
-from typing import NamedTuple
 
-from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Reply
 
 TIMEOUT_S = 20.0
 FINISH_S = 2.0

@@ -1,11 +1,5 @@
 """Runs the system under test on real nodes, injects faults, and verifies each one."""
 
-from weakref import WeakSet
-from sunder.harness.core.client import Client
-from sunder.harness.core.world import Summary
-from sunder.history.recorder import Recorder
-from sunder.nemeses.client import ClientFault
-from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 import asyncio
 import contextlib
 import re
@@ -16,31 +10,35 @@ from contextlib import closing
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 import msgspec
 import uvloop
 
 from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
+from sunder.harness.common.tasks import concurrently, explained, from_each
+from sunder.harness.core.client import Client
+from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
-from sunder.harness.common.tasks import explained
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import Processes, restart, states
-from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.world import Output, Support, SystemFault, Unsupported, Written, by_others
-from sunder.harness.core.transport import Refused, Silence
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER
+from sunder.history.recorder import Recorder
+from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.fault import Evidence, Fault, Quiesce
+from sunder.nemeses.fault import Action, Evidence, Quiesce
 from sunder.nemeses.process import ProcessFault, Restart
 from sunder.nemeses.target import nodes_in
 
@@ -53,7 +51,7 @@ LAST_ANSWER_S = 10.0
 
 
 class NodesWorld:
-    """Implements sunder.harness.core.world.World."""
+    """Implements sunder.harness.core.world.RunningWorld."""
 
     def __init__(
         self,
@@ -357,7 +355,7 @@ class NodesWorld:
         always = {each.family: each for each in ALWAYS} if self._mechanisms else {}  # the nodes have started
         return always.get(family) or self.provider.support(family)
 
-    async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         """Injects a fault. If another injection is in progress, waits for it first.
 
         After a restart, waits until the nodes answer, or until the time `until_ns`.
@@ -377,7 +375,7 @@ class NodesWorld:
                 return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
             if isinstance(fault, ProcessFault):
                 return await self._processes.inject(fault, until_ns)
-            if isinstance(fault, SystemFault | Quiesce):
+            if isinstance(fault, DatabaseFault | Quiesce):
                 raise by_others(fault)
             assert set(nodes_in(fault)) <= self._nodes.keys(), fault
             # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from sunder.harness.core.transport import Refused, Silence, Transport
-from sunder.harness.core.world import World
+from sunder.harness.core.world import RunningWorld
 from sunder.nemeses.client import ClientFault, ClientLinkFault, CutOffClients, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 
@@ -13,7 +13,7 @@ from sunder.nemeses.fault import Evidence
 class ClientFaults:
     """Injects faults into the connections that it has made."""
 
-    def __init__(self, world: World, concurrency: int) -> None:
+    def __init__(self, world: RunningWorld, concurrency: int) -> None:
         self.world = world
         self._concurrency = concurrency
         self._connected: set[int] = set()
@@ -68,7 +68,7 @@ class ClientFaults:
 
 
 class Connection:
-    """A client's connection to one node. Implements sunder.harness.core.world.Transport."""
+    """A client's connection to one node. Implements sunder.harness.core.transport.Transport."""
 
     def __init__(self, faults: ClientFaults, transport: Transport, node: str, number: int) -> None:
         self._faults = faults

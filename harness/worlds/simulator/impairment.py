@@ -11,8 +11,8 @@ time, and the packet's position among those sent at that time.
 from collections import Counter
 from typing import NamedTuple
 
-from sunder.harness.worlds.link_quality import Quality, Train, measure
 from sunder.harness.common.draws import Draws, moment
+from sunder.harness.worlds.link_quality import Quality, Train, measure
 from sunder.nemeses.fault import Impair
 
 SEGMENT_BYTES = 1_448

@@ -10,19 +10,19 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from sunder.harness.common.draws import Draws, moment
 from sunder.harness.common.wallclock import Deviation
+from sunder.harness.core.world import DatabaseFault, Unsupported, by_others
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.links import Impairments, Mode, PartitionFaults
 from sunder.harness.worlds.processes import Processes, mechanisms
-from sunder.harness.common.draws import Draws, moment
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.core.world import SystemFault, Unsupported, by_others
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientFault, ClientLinkFault
@@ -87,7 +87,7 @@ class FaultInjector:
             effect_ns_max=600_000_000,
         )
 
-    async def inject(self, fault: faults.Fault) -> faults.Evidence:
+    async def inject(self, fault: faults.Action) -> faults.Evidence:
         """Injects a fault. Raises Unsupported if the simulator does not support it."""
         assert set(nodes_in(fault)) <= self._machines.keys(), fault
         await self._loop.sleep(0)
@@ -107,7 +107,7 @@ class FaultInjector:
             # Do not report the number of lost writes here, because the restart after the power loss reports it.
             return replace(seen, fired=None) if isinstance(fault, faults.PowerLoss) else seen
         assert not isinstance(fault, ClientFault | ClientLinkFault), fault
-        if isinstance(fault, SystemFault | faults.Quiesce):
+        if isinstance(fault, DatabaseFault | faults.Quiesce):
             raise by_others(fault)
         match fault:
             case faults.Partition() | faults.HealPartition():

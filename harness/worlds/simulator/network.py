@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable
 from heapq import heapify, heappush
 from typing import Literal
 
-from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.common.draws import Draws, Latencies, moment, table_of
+from sunder.harness.worlds.link_quality import Quality, Train
 from sunder.harness.worlds.simulator.impairment import Impairment
 from sunder.harness.worlds.simulator.loop import Entry, Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace

@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from sunder.harness.worlds.processes import Signal, sent
-from sunder.harness.core.world import State
 from sunder.harness.common.draws import Draws, moment
+from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.world import State
+from sunder.harness.worlds.processes import Signal, sent
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
-from sunder.harness.core.transport import Refused, Silence
 
 START_NS_MIN, START_NS_MAX = 20_000_000, 80_000_000
 """The minimum and maximum time from the launch of a process until its code starts."""

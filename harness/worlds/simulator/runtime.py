@@ -8,14 +8,14 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from sunder.harness.common.wallclock import TRUE
-from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.common.draws import Draws, Latencies, moment
+from sunder.harness.common.wallclock import TRUE
+from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.worlds.simulator.disk import Platter, SimDisk
 from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.core.transport import Refused, Silence
 from sunder.store.api import traced
 from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime
@@ -232,7 +232,7 @@ class SimRuntime:
 
 
 class SimTransport:
-    """One client's connection to one node. Implements sunder.harness.core.world.Transport."""
+    """One client's connection to one node. Implements sunder.harness.core.transport.Transport."""
 
     def __init__(
         self,

@@ -4,12 +4,6 @@ Everything depends only on the seed, the nodes' code and the calls of the harnes
 runs have the same hash in `trace`, even in different processes.
 """
 
-from sunder.harness.core.client import Client
-from sunder.harness.core.transport import Transport
-from sunder.harness.core.world import NodeControl, Summary, Unsupported
-from sunder.history.recorder import Recorder
-from sunder.nemeses.client import ClientFault, ClientLinkFault
-from sunder.harness.worlds.simulator.client_faults import ClientFaults
 import asyncio
 import contextlib
 import gc
@@ -23,25 +17,38 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.common.processes import handling, interruptible
-from sunder.harness.worlds.link_quality import Train, link_states
 from sunder.harness.common.draws import Draws, Latencies, table_of
+from sunder.harness.common.processes import handling, interruptible
+from sunder.harness.core.client import Client
+from sunder.harness.core.transport import Transport
+from sunder.harness.core.world import (
+    BY_THE_DATABASE,
+    NodeControl,
+    Output,
+    Summary,
+    Support,
+    Unsupported,
+    Written,
+)
+from sunder.harness.worlds.link_quality import Train, link_states
+from sunder.harness.worlds.simulator.client_faults import ClientFaults
 from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
+from sunder.harness.worlds.simulator.invariants import Invariants
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
-from sunder.harness.worlds.simulator.promises import Promises
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
 from sunder.harness.worlds.simulator.situations import Situations
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.harness.core.world import BY_THE_SYSTEM, Output, Support, Written
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
+from sunder.history.recorder import Recorder
 from sunder.history.stored import without_gc
-from sunder.nemeses.fault import Evidence, Fault
-from sunder.store.promises import Promise
+from sunder.nemeses.client import ClientFault, ClientLinkFault
+from sunder.nemeses.fault import Action, Evidence
+from sunder.store.invariants import Invariant
 
 CLIENT_NS = table_of(((0, 200_000), (950, 600_000), (1000, 1_000_000)))
 """How long a message between a client and a node takes, in each direction. Faults do not change this."""
@@ -106,19 +113,30 @@ def _signals_between_events(loop: SimLoop, main: asyncio.Task[Any]) -> Generator
 
 def find_support(family: str) -> Support:
     """Returns how the simulator injects a family of faults."""
-    if family == BY_THE_SYSTEM.family:
-        return BY_THE_SYSTEM
+    if family == BY_THE_DATABASE.family:
+        return BY_THE_DATABASE
     if family == "client":
         return Support(family, "frozen and cut connections of clients")
     if family in MECHANISMS:
         return Support(family, MECHANISMS[family])
-    return Support(family, remedy=f"the simulator has no {family} faults: choose from {', '.join(MECHANISMS)}")
+    return Support(
+        family, remedy=f"the simulator has no {family} faults: choose from {', '.join(MECHANISMS)}"
+    )
 
 
 class SimWorld:
-    """Implements sunder.harness.core.world.World. Each simulated world can run only once."""
+    """Implements sunder.harness.core.world.RunningWorld. Each simulated world can run only once."""
 
-    def __init__(self, nodes: tuple[str, ...], seed: int, build: Build, *, begin: Callable[[], Awaitable[None]] | None = None, around: Callable[[], AbstractContextManager[None]] = nullcontext, clients: int = 0) -> None:
+    def __init__(
+        self,
+        nodes: tuple[str, ...],
+        seed: int,
+        build: Build,
+        *,
+        begin: Callable[[], Awaitable[None]] | None = None,
+        around: Callable[[], AbstractContextManager[None]] = nullcontext,
+        clients: int = 0,
+    ) -> None:
         """`begin` is called when all nodes answer, and `around` stays open during the run. `clients` is the number of
         workers, if faults may hit them.
         """
@@ -135,7 +153,7 @@ class SimWorld:
         self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
         self._network = network = Network(self.loop, nodes, draws, self.trace)
         self._reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
-        self.promises = Promises(self.machines, self._reachability, lambda: self.loop.now_ns)
+        self.invariants = Invariants(self.machines, self._reachability, lambda: self.loop.now_ns)
         self.situations = Situations(self.machines, network)
         self._processes = {
             name: SimProcess(
@@ -144,7 +162,7 @@ class SimWorld:
                 network,
                 draws,
                 build,
-                partial(SimRuntime, self.loop, machine, network, seed, self.trace, self._promised),
+                partial(SimRuntime, self.loop, machine, network, seed, self.trace, self._check_invariant),
                 partial(self.transport, name, client="probe"),
             )
             for name, machine in self.machines.items()
@@ -158,15 +176,15 @@ class SimWorld:
         }
         """The delays of requests and the delays of responses, for each node. They are the same for all clients."""
         self.errors: list[str] = []
-        """Errors in the checks of promises."""
+        """Errors in the checks of invariants."""
         self._ran = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
 
-    def _promised(self, name: str, promise: Promise) -> None:
-        """Checks a promise of a node. An error in the check must not affect the node."""
+    def _check_invariant(self, name: str, invariant: Invariant) -> None:
+        """Checks an invariant of a node. An error in the check must not affect the node."""
         try:
-            self.situations.look(name, promise)
-            self.promises.check(name, promise)
+            self.situations.look(name, invariant)
+            self.invariants.check(name, invariant)
         except msgspec.DecodeError:
             pass  # a record is damaged, and other checkers judge that
         except Exception:
@@ -214,8 +232,8 @@ class SimWorld:
         return client
 
     def report_to(self, recorder: Recorder) -> None:
-        self.promises.report = lambda broken: recorder.observe(
-            "promise", msgspec.to_builtins(broken), broken.key, broken.node
+        self.invariants.report = lambda broken: recorder.observe(
+            "invariant", msgspec.to_builtins(broken), broken.key, broken.node
         )
 
     async def scrape(self, node: str) -> bytes | None:
@@ -249,10 +267,12 @@ class SimWorld:
     def support(self, family: str) -> Support:
         return find_support(family)
 
-    async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
+    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         if isinstance(fault, ClientFault | ClientLinkFault):
             if self._clients is None:
-                raise Unsupported("this run was not prepared for faults on clients: add `client` to its fault families")
+                raise Unsupported(
+                    "this run was not prepared for faults on clients: add `client` to its fault families"
+                )
             return await self._clients.inject(fault)
         evidence = await self._faults.inject(fault)
         self._reachability.changed()
@@ -313,7 +333,7 @@ class SimWorld:
     def _close(self) -> None:
         self.trace.seal()
         self._stop_nodes()
-        self.promises.close()
+        self.invariants.close()
         # Drop the pending callbacks of nodes, but not those of asyncio, which have None instead of arguments.
         of_nodes = [entry for entry in self.loop.ready if entry[1] is not None]
         for entry in of_nodes:

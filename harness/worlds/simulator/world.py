@@ -64,4 +64,8 @@ class Simulator(World):
 
 def needs_real_nodes(database: type[Database]) -> str:
     """Returns a message if a database cannot run in the simulator. Returns "" if it can."""
-    return "" if issubclass(database, Simulated) else f"{database.name} runs on real nodes only: add --world docker"
+    return (
+        ""
+        if issubclass(database, Simulated)
+        else f"{database.name} runs on real nodes only: add --world docker"
+    )

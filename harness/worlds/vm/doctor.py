@@ -5,11 +5,11 @@ from __future__ import annotations
 import shutil
 import subprocess
 
+from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers.engine import DockerProblem, engine
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.vm.machine import INSTALL, QEMU
 from sunder.harness.worlds.vm.saved import CACHE, ENGINE
-from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.nemeses.fault import FAMILIES
 
 

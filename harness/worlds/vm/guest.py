@@ -4,20 +4,6 @@ The state of the machine is saved when this program has loaded its modules, and 
 runs continue from the saved state, so they need time only for the test itself.
 """
 
-from dataclasses import dataclass, replace
-from sunder.harness.config.build import build_test
-from sunder.harness.config.registry import DATABASES
-from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.database import Database
-from sunder.harness.core.plan import Seeds
-from sunder.harness.core.runner import run_phases
-from sunder.harness.core.session import open_session
-from sunder.harness.core.test import Test
-from sunder.harness.worlds.containers.compose import Project
-from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.vm.build import NODES
-from sunder.harness.worlds.vm.containers import EmulatedContainers
-from sunder.harness.worlds.vm.world import Emulator
 import io
 import os
 import subprocess
@@ -27,24 +13,37 @@ import termios
 import time
 import tty
 import zlib
-from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
 import uvloop
 
-from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import plugins
-from sunder.harness.worlds.vm.requests import HOME, Answer, Continuation, Request, Start
-from sunder.harness.core.outcome import Progress
+from sunder.harness.config.build import build_test
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.core import samples
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.outcome import Progress
+from sunder.harness.core.plan import Seeds
+from sunder.harness.core.runner import run_phases
+from sunder.harness.core.session import open_session
+from sunder.harness.core.test import Test
 from sunder.harness.worlds import vm
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.harness.worlds.vm import interruptions
+from sunder.harness.worlds.vm.build import NODES
+from sunder.harness.worlds.vm.containers import EmulatedContainers
 from sunder.harness.worlds.vm.ports import pause_machine, read_input
+from sunder.harness.worlds.vm.requests import HOME, Answer, Continuation, Request, Start
 from sunder.harness.worlds.vm.saved import ANSWER
+from sunder.harness.worlds.vm.world import Emulator
 from sunder.nemeses import schedule as schedules
 
 STOP_TRACKING = """
@@ -87,7 +86,9 @@ def main() -> None:
     settings = start.settings
     if start.image:
         DATABASES[settings.system].image = start.image
-    inside = Inside(nodes=settings.nodes, spares=settings.spares, compose=settings.compose, project=start.project)
+    inside = Inside(
+        nodes=settings.nodes, spares=settings.spares, compose=settings.compose, project=start.project
+    )
     with scratch.folder("run") as folder, open("/dev/ttyS1", "wb") as port:
         tty.setraw(port.fileno())
         cluster = Cluster.open(replace(build_test(settings), world=inside, seed=0), folder)

@@ -1,9 +1,5 @@
 """Runs tests in the emulated machine. Sends a request to sunder in the machine (guest.py), and reads its answer."""
 
-from sunder.harness.config.objects import make_settings, make_test
-from sunder.harness.core import samples
-from sunder.harness.core.plan import FOREVER, list_seeds
-from sunder.harness.worlds.vm.world import Emulator
 import os
 import zlib
 from collections.abc import Callable
@@ -12,16 +8,20 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.config.settings import Settings
-from sunder.harness.common.errors import UsageError
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
 from sunder.harness.config import own_files, plugins
+from sunder.harness.config.objects import make_settings, make_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import samples
 from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.plan import FOREVER, list_seeds
 from sunder.harness.core.test import Test
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import images, saved
 from sunder.harness.worlds.vm.build import Content
+from sunder.harness.worlds.vm.world import Emulator
 from sunder.nemeses import schedule as schedules
 
 HOME = "/root"
@@ -125,7 +125,9 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
         else:
             alone, ids, _ = images.find_images(Project(services={"": Service(name="", image=system.image)}))
             image, project = alone.services[""].image, None
-    mounted |= {name if Path(name).is_absolute() else _place(Path(name)): Path(name) for name in system.releases}
+    mounted |= {
+        name if Path(name).is_absolute() else _place(Path(name)): Path(name) for name in system.releases
+    }
     content = Content(
         (*system.packages, *system.tools), settings.system, tuple(ids.items()), plugins.requirements()
     )

@@ -18,8 +18,8 @@ from contextlib import closing, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import build
 from sunder.harness.worlds.vm.build import Content

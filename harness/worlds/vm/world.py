@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from sunder.harness.core.database import Database
+from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
-from sunder.harness.worlds.real import RealWorld, has_program
-from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.harness.worlds.vm.recordings import delete_recordings

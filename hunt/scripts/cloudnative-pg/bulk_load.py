@@ -6,7 +6,7 @@ from psycopg.errors import DeadlockDetected, FeatureNotSupported, ReadOnlySqlTra
 import sunder
 
 
-class CloudNativePg(sunder.System):
+class CloudNativePg(sunder.Database):
     port = 5432
     guarantees = {"append": "serializable"}
     last_read_seconds = 60.0

@@ -8,6 +8,8 @@ import shlex
 from itertools import count
 from typing import Any
 
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.disk.fuse import SUBTYPE
@@ -15,8 +17,6 @@ from sunder.harness.worlds.nodes.agents.disk.journal import READ_BYTES, Draws
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
-from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
 

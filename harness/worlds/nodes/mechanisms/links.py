@@ -14,14 +14,14 @@ import re
 from collections.abc import Collection, Iterable
 from typing import ClassVar, NamedTuple
 
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support
 from sunder.harness.worlds.links import Mode, PartitionFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.traffic import TRAIN_PORT
 from sunder.harness.worlds.nodes.mechanism import Mechanism, common
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import probe_links
-from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.partition import PartitionFault

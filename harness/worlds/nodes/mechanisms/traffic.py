@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support, Unsupported
 from sunder.harness.worlds.link_quality import Quality, Train, train_ms
 from sunder.harness.worlds.links import Impairments
 from sunder.harness.worlds.nodes.agent import Agent
@@ -20,8 +22,6 @@ from sunder.harness.worlds.nodes.agents import traffic as program
 from sunder.harness.worlds.nodes.mechanisms.links import Firewall, create_chain, sources_of, tables
 from sunder.harness.worlds.nodes.node import Peer, RunningNode
 from sunder.harness.worlds.nodes.observer import send_trains
-from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.world import Support, Unsupported
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.network import Impair, NetworkFault, ResetConnections, RestoreLinks

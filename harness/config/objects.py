@@ -1,0 +1,117 @@
+"""Converts settings to the objects of a test, and back. This is the only place that looks up their names."""
+
+import secrets
+from dataclasses import fields
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.registry import CHECKERS
+from sunder.harness.common import options
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.fault_schedule import FaultScript
+from sunder.harness.config.registry import DATABASES, WORLDS, fitting
+from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.core.fault import CUSTOM_FAULTS
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import World
+from sunder.harness.databases.dynamo import rare_branches
+from sunder.nemeses.fault import FAMILY
+from sunder.nemeses.schedule import Schedule
+from sunder.workloads import WORKLOADS
+
+NUMBERS = (
+    "time_seconds",
+    "recovery_time_seconds",
+    "swarm",
+    "creeping_rot",
+    "unrestricted",
+    "rate",
+    "concurrency",
+    "keys",
+    "hold_seconds",
+    "preload_mb",
+    "outage_max_seconds",
+    "convergence_max_seconds",
+)
+"""The fields that are the same in `Settings` and in `Test`."""
+
+
+def world_settings(world: type[World]) -> dict[str, str]:
+    """Maps each setting that a world has to the name of its field, such as `hosts` to `hosts`."""
+    named = {"kubernetes" if field.name == "pods" else field.name: field.name for field in fields(world)}
+    return {setting: field for setting, field in named.items() if setting in Settings.__struct_fields__}
+
+
+def make_world(settings: Settings) -> World:
+    kind = WORLDS[settings.world]
+    return kind(**{field: getattr(settings, setting) for setting, field in world_settings(kind).items()})
+
+
+def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
+    """Returns the test that these settings describe. All their names must be known. Without a seed, chooses one.
+
+    If there is a schedule, the test repeats the schedule's operations and faults, and uses its seed.
+    """
+    if schedule is not None:
+        settings = msgspec.structs.replace(_with_constants_of(settings, schedule), seed=schedule.seed)
+    return Test(
+        database=DATABASES[settings.system](**dict(settings.options)),
+        world=make_world(settings),
+        workload=WORKLOADS[settings.workload],
+        faults=tuple(CUSTOM_FAULTS.get(name) or FAMILY[name] for name in settings.nemesis),
+        script=None if settings.faults is None else FaultScript(settings.faults),
+        checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
+        waive=settings.waive or (),
+        nemesis_interval_seconds=settings.nemesis_interval_seconds,
+        seed=secrets.randbits(31) if settings.seed is None else settings.seed,
+        reseed=settings.reseed or (),
+        schedule=schedule,
+        lean=lean,
+        name=settings.title,
+        config={"preset": settings.preset, "mutant": settings.mutant},
+        **{name: getattr(settings, name) for name in NUMBERS},
+    )
+
+
+def make_settings(test: Test) -> Settings:
+    """Returns the settings from which `make_test` makes the same test, if all its classes are known by their names."""
+    assert test.script is None or isinstance(test.script, FaultScript), test.script
+    of_world: dict[str, Any] = {
+        setting: getattr(test.world, field) for setting, field in world_settings(type(test.world)).items()
+    }
+    return Settings(
+        preset=test.config.get("preset"),
+        mutant=test.config.get("mutant"),
+        system=test.database.name,
+        options=tuple(sorted(test.database.chosen.items())),
+        world=test.world.name,
+        workload=test.workload.name,
+        nemesis=test.families,
+        faults=test.script and test.script.text,
+        checkers=tuple(checker.name for checker in test.checkers) or None,
+        waive=tuple(test.waive) or None,
+        nemesis_interval_seconds=test.nemesis_interval_seconds or test.database.nemesis_interval_seconds,
+        seed=test.seed,
+        reseed=tuple(test.reseed) or None,
+        **of_world,
+        **{name: getattr(test, name) for name in NUMBERS},
+    )
+
+
+def _with_constants_of(settings: Settings, schedule: Schedule) -> Settings:
+    """Returns the settings, with the store's constants from the recorded run.
+
+    Without these constants, the replay would choose new ones from the seed. Raises UsageError if the schedule is damaged.
+    """
+    if settings.system != BUILT_IN:
+        return settings
+    try:
+        constants = rare_branches.recorded_constants(schedule.config)
+    except msgspec.ValidationError as problem:
+        raise UsageError(f"the schedule's constants cannot be read: {problem}: correct them") from None
+    constants = options.read(rare_branches.constant_options(), constants, "constant")
+    own = {name: value for name, value in settings.options if "." not in name}
+    recorded = fitting(constants.items(), settings.system, settings.world)
+    pairs = {**own, **dict(recorded), "draw_constants": False}.items()
+    return msgspec.structs.replace(settings, options=tuple(sorted(pairs)))
