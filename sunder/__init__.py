@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh
     from sunder.harness.worlds.kubernetes.world import Kubernetes as Kubernetes
-    from sunder.harness.worlds.real import RealWorld as RealWorld
+    from sunder.harness.worlds.nodes.world import RealWorld as RealWorld
     from sunder.harness.worlds.simulator.world import Simulated as Simulated
     from sunder.harness.worlds.simulator.world import Simulator as Simulator
     from sunder.harness.worlds.vm.world import Emulator as Emulator
@@ -92,7 +92,7 @@ PUBLIC = {
     "harness.worlds.containers.world": ("Docker",),
     "harness.worlds.hosts.world": ("Ssh",),
     "harness.worlds.kubernetes.world": ("Kubernetes",),
-    "harness.worlds.real": ("RealWorld",),
+    "harness.worlds.nodes.world": ("RealWorld",),
     "harness.worlds.simulator.world": ("Simulated", "Simulator"),
     "harness.worlds.vm.world": ("Emulator",),
     "history.generator": ("Generator",),

@@ -13,7 +13,7 @@ from sunder.harness.databases.dynamo.database import CONFIG, PEER_PORT, Dynamo
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.program import CODE, Program
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.store.config import Config
 
 ROOT = Path(__file__).parents[1]

@@ -24,7 +24,7 @@ from sunder.harness.worlds.hosts import inventory, provider
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes import dependencies
 from sunder.harness.worlds.nodes.agents.host import CACHE, HOME
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 
 REPOSITORY = "sunder-sshd"
 COUNT = 6

@@ -16,7 +16,7 @@ from containers import contained, node_image
 from ssh_hosts import Hosts, lent_hosts, over_ssh
 
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Restart, Wipe, healers
 
 NODES = ("n1", "n2", "n3", "n4", "n5")

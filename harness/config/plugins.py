@@ -35,7 +35,7 @@ from sunder.harness.core.declaration import own_classes
 from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, add_fault
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
-from sunder.harness.worlds.real import RealWorld
+from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
 from sunder.nemeses.base import Family
 from sunder.workloads import WORKLOADS

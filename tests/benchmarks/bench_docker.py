@@ -24,7 +24,7 @@ from containers import contained
 
 from sunder.harness.worlds.containers.engine import engine
 from sunder.harness.worlds.containers.image import current
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Action, HealPartition, Kill, Partition, Pause, Restart, Resume
 
 NODES = ("n1", "n2", "n3", "n4", "n5")

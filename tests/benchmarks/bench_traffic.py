@@ -23,7 +23,7 @@ from containers import contained
 
 from sunder.harness.worlds.containers.engine import engine
 from sunder.harness.worlds.containers.image import current
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Impair, ResetConnections, RestoreLinks
 
 NODES = ("n1", "n2", "n3", "n4", "n5")

@@ -11,8 +11,8 @@ from mutations import MUTATIONS, Mutation
 
 from sunder.checkers import registry
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.history.history import History
 
 SETTINGS: dict[str, dict[str, Any]] = {
@@ -33,7 +33,7 @@ def valid_history(workload: str, seed: int) -> History:
     """Returns the history of a short run with faults. It depends only on the arguments."""
     plain = {"time": "4s", "nemesis_interval": "1s", "rate": 50, "keys": 6}
     more = SETTINGS[workload]
-    outcome = runner.run(resolve({**plain, **more, "workload": workload, "seed": seed}))
+    outcome = run_settings(resolve({**plain, **more, "workload": workload, "seed": seed}))
     return outcome.history
 
 

@@ -13,8 +13,8 @@ from ssh_hosts import Hosts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.planted_bugs.catalog import MUTANTS
 
 pytestmark = pytest.mark.docker
@@ -76,6 +76,6 @@ def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any])
 
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
     said = {"world": "ssh", "hosts": str(lent.written()), "preset": "register", "time": "20s", "seed": 1}
-    ended = runner.run(resolve({**said, "nemesis": "partition,kill,pause"}), folder=tmp_path)
+    ended = run_settings(resolve({**said, "nemesis": "partition,kill,pause"}), folder=tmp_path)
     assert ended.verdict is Valid.VALID, ended.message
     assert (tmp_path / "nodes" / "n1.log").read_text()

@@ -11,8 +11,8 @@ from ssh_hosts import Hosts
 from sunder.checkers.health.faults import evidence
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]
@@ -35,7 +35,7 @@ def image() -> None:
 
 def outcome(system: str, workload: str, **more: Any) -> Outcome:
     said = {"system": system, "world": "docker", "workload": workload, "nodes": 3, "seed": 1}
-    return runner.run(resolve({**said, "time": "12s", "recovery-time": "5s", **more}))
+    return run_settings(resolve({**said, "time": "12s", "recovery-time": "5s", **more}))
 
 
 def of(outcome: Outcome, checker: str) -> Verdict:

@@ -7,13 +7,13 @@ import pytest
 from cluster import Cluster
 from worlds import NODES, everywhere
 
-from sunder.harness.databases.dynamo.membership import RingNemesis
+from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.nemeses.fault import Join, Leave, Replace, SettleRing
 from sunder.nemeses.membership import RingFault
 
 
 async def change(c: Cluster, fault: RingFault) -> None:
-    ring = RingNemesis(c.world)
+    ring = RingOperator(c.world)
     evidence = c.note(fault, await ring.inject(fault))
     assert evidence.verified, evidence
     settled = SettleRing()

@@ -17,7 +17,7 @@ from cluster import Cluster
 from table import scenes
 from worlds import NODES
 
-from sunder.harness.databases.dynamo.membership import RingNemesis
+from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.nemeses.fault import Action, Evidence
 
 Scene = Callable[[Cluster], Awaitable[None]]
@@ -57,11 +57,11 @@ class WitnessText:
 
 def play(scene: Scene, teller: WitnessText, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = simulated.Scene(NODES)
-    made_by_world, made_by_ring = cluster.world.inject, RingNemesis.inject
+    made_by_world, made_by_ring = cluster.world.inject, RingOperator.inject
     with monkeypatch.context() as patch:
         patch.setattr(cluster.world, "inject", lambda fault: teller.inject(made_by_world, fault))
         patch.setattr(
-            RingNemesis, "inject", lambda ring, fault: teller.inject(lambda f: made_by_ring(ring, f), fault)
+            RingOperator, "inject", lambda ring, fault: teller.inject(lambda f: made_by_ring(ring, f), fault)
         )
         cluster.play(scene)
 

@@ -10,8 +10,8 @@ import pytest
 from containers import node_image
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 from sunder.history.history import Operation
 
@@ -23,7 +23,7 @@ def execute(world: str, folder: Path, **more: Any) -> Outcome:
     if world == "docker":
         node_image()
     said = {"world": world, "workload": "register", "time": "10s", "rate": 50, "seed": 5}
-    return runner.run(resolve({**said, **more}), folder=folder)
+    return run_settings(resolve({**said, **more}), folder=folder)
 
 
 def evidence(op: Operation) -> dict[str, Any]:

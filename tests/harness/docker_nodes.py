@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from containers import contained, node_image, run_id
 
 from sunder.harness.worlds.containers.engine import RUN_LABEL, Engine, engine
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 
 T = TypeVar("T")
 Run = Callable[[Coroutine[Any, Any, T]], T]

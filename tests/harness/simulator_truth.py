@@ -13,8 +13,8 @@ from unittest import mock
 import msgspec
 
 from sunder.checkers import verdict
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import versions
@@ -47,7 +47,7 @@ def execute(settings: Settings, folder: None) -> Outcome:
 def compared(settings: Settings) -> tuple[Outcome, Truth]:
     assert settings.seed is not None
     if settings.system != "dynamo":  # `lost_writes` judges only the built-in store
-        return runner.run(settings), Truth(acknowledged=0, lost=[], told=[], undecided=[])
+        return run_settings(settings), Truth(acknowledged=0, lost=[], told=[], undecided=[])
     looks: list[dict[bytes, set[int]]] = []
     stop = SimWorld.stop
 
@@ -59,7 +59,7 @@ def compared(settings: Settings) -> tuple[Outcome, Truth]:
         mock.patch.object(SimWorld, "stop", look_and_stop),
         mock.patch.object(verdict, "ANOMALIES_MAX", 10**9),
     ):
-        outcome = runner.run(settings)
+        outcome = run_settings(settings)
         assert looks, outcome.message
         [left] = looks
         [found] = [each for each in outcome.verdicts if each.checker == "lost_writes"]

@@ -16,8 +16,8 @@ import pytest
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.nemeses.fault import FAMILIES
 
 NIGHT_SECONDS = 3_600.0
@@ -70,7 +70,7 @@ def accused(number: int) -> str | None:
         settings = resolve(said)
     except UsageError:
         return None
-    outcome = runner.run(settings)
+    outcome = run_settings(settings)
     wrong = outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR)
     return f"{number}: {outcome.message}: {json.dumps(said)}" if wrong else ""
 

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from sunder.checkers.verdict import Anomaly, Valid
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
 from sunder.harness.core.outcome import Outcome
 from sunder.harness.reproduce import in_simulator
 from sunder.nemeses.schedule import Schedule
@@ -28,13 +28,13 @@ def clients_of(outcome: Outcome) -> list[tuple[object, ...]]:
 @pytest.fixture(scope="module")
 def recorded() -> tuple[Settings, Schedule]:
     settings = resolve(SHORT)
-    return settings, runner.run(settings).schedule
+    return settings, run_settings(settings).schedule
 
 
 def test_fewer_observations_do_not_change_what_clients_see(recorded: tuple[Settings, Schedule]) -> None:
     settings, schedule = recorded
-    whole = runner.run(settings, schedule)
-    lean = runner.run(settings, schedule, lean=True)
+    whole = run_settings(settings, schedule)
+    lean = run_settings(settings, schedule, lean=True)
     assert clients_of(lean) == clients_of(whole)
 
 
@@ -55,7 +55,7 @@ def test_another_kind_or_another_key_is_not_the_same_failure(
     recorded: tuple[Settings, Schedule], kind: str, key: str, said: str
 ) -> None:
     settings, schedule = recorded
-    outcome = runner.run(msgspec.structs.replace(settings, checkers=("lost_writes",)), schedule)
+    outcome = run_settings(msgspec.structs.replace(settings, checkers=("lost_writes",)), schedule)
     wanted = ("lost_writes", "vanished", "k1")
     assert in_simulator.difference(outcome, wanted) == in_simulator.GONE
     other = msgspec.structs.replace(

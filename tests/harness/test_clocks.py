@@ -24,7 +24,7 @@ from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.core.world import Unsupported
 from sunder.harness.worlds.nodes.agents import clock as agent
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Drift, Kill, ResetClocks, Restart, Skew
 
 SECOND = 1_000_000_000

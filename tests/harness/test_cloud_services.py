@@ -15,10 +15,11 @@ import pytest
 from virtual_world import VirtualWorld
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, MissingDriver
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner, session
+from sunder.harness.core import session
 from sunder.harness.core.world import Output
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history.alarms import Processes
@@ -134,7 +135,7 @@ def test_updates_are_lost_only_if_the_client_overwrites(
     }
 
     def judged(workload: str, **options: str) -> tuple[Valid, str]:
-        ended = runner.run(resolve({**busy, "workload": workload, "options": options}))
+        ended = run_settings(resolve({**busy, "workload": workload, "options": options}))
         return ended.verdict, ended.message
 
     verdict, message = judged("counter")

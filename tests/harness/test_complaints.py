@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.core.logs import alarms
 from sunder.harness.core.world import Output, Written
 from sunder.history.alarms import Exit, Match
@@ -246,7 +246,7 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
-    outcome = runner.run(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
+    outcome = run_settings(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
     [look] = outcome.history.observed("logs")
     assert look.end == len(outcome.history) - 1
     assert look.value == {node: [] for node in outcome.history.header.nodes}

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core import plan as plans
-from sunder.harness.core import runner
 from sunder.harness.databases.dynamo import database as dynamo
 from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 
@@ -72,7 +72,7 @@ def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> Non
 def test_lost_writes_of_an_unrestricted_run_are_counted_but_not_invalid() -> None:
     lost = 0
     for seed in range(1, 4):
-        outcome = runner.run(
+        outcome = run_settings(
             resolve(
                 {
                     "preset": "disk-lost",

@@ -12,7 +12,7 @@ from containers import contained, node_image
 
 from sunder.harness.core.world import Unsupported
 from sunder.harness.worlds.nodes.mechanisms.disks import Disks
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FailFsync,

@@ -16,7 +16,7 @@ from docker_nodes import Run, docker_engine, outside, stub_store
 
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.mechanisms.traffic import CHAIN
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair, RestoreLinks
 

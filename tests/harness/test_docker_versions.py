@@ -10,8 +10,8 @@ from containers import node_image
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 
 pytestmark = pytest.mark.docker
 
@@ -35,7 +35,7 @@ def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
     node_image()
     faults = "[{at: 0s, fault: rolling-upgrade, nodes: n4}, {at: 3s, fault: kill, nodes: n4, for: 500ms}]"
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
-    outcome = runner.run(told, folder=tmp_path)
+    outcome = run_settings(told, folder=tmp_path)
     assert outcome.verdict is Valid.VALID, outcome.message
     assert {node for node, log in outcome.logs.items() if "serving as another version" in log} == {"n4"}
 
@@ -47,7 +47,7 @@ def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> 
 - {at: 5s, fault: kill, nodes: n1, for: 500ms}
 """
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
-    outcome = runner.run(told, folder=tmp_path)
+    outcome = run_settings(told, folder=tmp_path)
     assert outcome.verdict is Valid.VALID, outcome.message
     assert {n for n, log in outcome.logs.items() if "serving as another version" in log} == {"n1", "n2", "n3"}
     assert outcome.logs["n1"].count("serving as another version") == 2  # n1 was killed, so it started twice

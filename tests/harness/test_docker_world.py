@@ -18,7 +18,7 @@ from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import Reply, Unsupported
 from sunder.harness.worlds.nodes.mechanisms import links
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import FAMILIES, HealPartition, Kill, Partition, Pause, PowerLoss, Restart, Resume
 

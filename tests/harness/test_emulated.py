@@ -32,7 +32,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.build import build_world
+from sunder.harness.config.build import build_world, run_settings
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
@@ -93,11 +93,11 @@ def answering(monkeypatch: pytest.MonkeyPatch, answer: emulated.Answer) -> list[
 
 
 def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPatch) -> None:
-    simulated = runner.run(Settings(workload="register", nemesis=(), time_seconds=2, seed=1))
+    simulated = run_settings(Settings(workload="register", nemesis=(), time_seconds=2, seed=1))
     recorded = Recorded(journal=simulated.journal, logs={"n1": "ready"}, environment={})
     answering(monkeypatch, recorded)
     seen: list[Progress] = []
-    outcome = runner.run(ETCD, progress=seen.append)
+    outcome = run_settings(ETCD, progress=seen.append)
     assert (outcome.verdict, outcome.journal) == (simulated.verdict, simulated.journal)
     assert outcome.logs == {"n1": "ready"}
     assert [progress.ok for progress in seen] == [8]
@@ -106,14 +106,14 @@ def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPat
 def test_a_mistake_that_the_machine_finds_is_the_users(monkeypatch: pytest.MonkeyPatch) -> None:
     answering(monkeypatch, "no such thing")
     with pytest.raises(UsageError, match="no such thing"):
-        runner.run(ETCD)
+        run_settings(ETCD)
 
 
 def test_a_request_contains_only_what_changes_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     requests = answering(monkeypatch, "none")
     for settings in (ETCD, replace(ETCD, runs="elsewhere", checkers=("logs",)), replace(ETCD, seed=8)):
         with pytest.raises(UsageError):
-            runner.run(settings)
+            run_settings(settings)
     first, elsewhere, other_seed = requests
     assert first == elsewhere
     assert first[0] == other_seed[0] and first[1] != other_seed[1]  # the nodes start once for all seeds
@@ -123,13 +123,13 @@ def test_all_futures_begin_with_the_same_requests(monkeypatch: pytest.MonkeyPatc
     requests = answering(monkeypatch, "none")
     for settings in (branch(ETCD, 2, 1), branch(ETCD, 2, 2)):
         with pytest.raises(UsageError):
-            runner.run(settings)
+            run_settings(settings)
     first, with_one, second, with_two = requests
     assert first == second and with_one != with_two
     assert msgspec.msgpack.decode(first[1], type=emulated.Request).until_seconds == 2
     # A branch of a branch repeats both earlier parts.
     with pytest.raises(UsageError):
-        runner.run(branch(branch(ETCD, 2, 1), 2.5, 3))
+        run_settings(branch(branch(ETCD, 2, 1), 2.5, 3))
     again, part, _ = requests[4:]
     assert again == first
     assert msgspec.msgpack.decode(part[1], type=emulated.Continuation) == emulated.Continuation(
@@ -173,7 +173,7 @@ class Client(sunder.Client):
     name = plugins.system_in("own_served.py")
     assert plugins.requirements() == (f"PyYAML=={version('PyYAML')}",)
     with pytest.raises(UsageError):
-        runner.run(configuration.resolve({"system": name, "world": "vm"}))
+        run_settings(configuration.resolve({"system": name, "world": "vm"}))
     start = msgspec.msgpack.decode(requests[0][0], type=emulated.Start)
     with tarfile.open(fileobj=io.BytesIO(start.archives[0])) as tar:
         assert tar.getnames() == ["root/own_part.py", "root/own_served.py", "root/server.txt"]
@@ -187,7 +187,7 @@ def test_the_machine_gets_the_release_of_a_database(monkeypatch: pytest.MonkeyPa
         (at_home / folder / "etcd").write_text(folder)
     releases = {"release": "old", "upgrade_to": str(at_home / "new")}
     with pytest.raises(UsageError):
-        runner.run(configuration.resolve({"system": "etcd", "world": "vm", "options": releases}))
+        run_settings(configuration.resolve({"system": "etcd", "world": "vm", "options": releases}))
     start = msgspec.msgpack.decode(requests[0][0], type=emulated.Start)
     with tarfile.open(fileobj=io.BytesIO(start.archives[1])) as tar:
         assert {"root/old/etcd", f"{at_home}/new/etcd".lstrip("/")} <= {*tar.getnames()}
@@ -296,7 +296,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
 
     monkeypatch.setattr(saved, "answer", fake)
     monkeypatch.setattr(doctor, "emulator_problem", lambda: "")
-    first = runner.run(settings, schedule)
+    first = run_settings(settings, schedule)
     run = Recording.begin(settings)
     run.save(first)
     file = tmp_path / "test_it.py"
@@ -458,7 +458,7 @@ def test_a_program_in_containers_repeats_its_run_exactly(
         "seed": 7,
     }
     settings = configuration.resolve(chosen)
-    first, second = runner.run(settings), runner.run(settings)
+    first, second = run_settings(settings), run_settings(settings)
     assert first.verdict in (Valid.VALID, Valid.INVALID), first.message  # this program may lose an addition
     assert first.history.header.nodes == ("counter1", "counter2")
     assert any(operation.f == "kill" for operation in first.history.nemesis)
@@ -469,7 +469,7 @@ def test_a_program_in_containers_repeats_its_run_exactly(
 def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     if missing := doctor.emulator_problem():
         pytest.skip(missing)
-    first, second = runner.run(ETCD), runner.run(ETCD)
+    first, second = run_settings(ETCD), run_settings(ETCD)
     assert first.verdict is Valid.VALID, first.message
     assert any(operation.f == "kill" for operation in first.history.nemesis)
     assert first.journal == second.journal
@@ -479,7 +479,7 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
             (tmp_path / found.parent.name).mkdir(exist_ok=True)
             (tmp_path / found.parent.name / part).symlink_to(found)
     monkeypatch.setattr(saved, "CACHE", tmp_path)
-    other = runner.run(branch(ETCD, 2, 8))
+    other = run_settings(branch(ETCD, 2, 8))
     begin = other.journal[: len(other.journal) // 4]
     assert begin in first.journal
     assert other.journal != first.journal
@@ -538,11 +538,11 @@ def test_a_seed_repeats_a_race_between_two_threads(at_home: Path) -> None:
     }
     for seed in range(10):
         settings = configuration.resolve({**chosen, "seed": seed})
-        first = runner.run(settings)
+        first = run_settings(settings)
         if first.verdict is Valid.INVALID:
             break
     assert first.verdict is Valid.INVALID, "ten seeds have not shown the race"
-    assert first.journal == runner.run(settings).journal
+    assert first.journal == run_settings(settings).journal
 
 
 FAULTS = """
@@ -577,7 +577,7 @@ def test_faults_do_not_depend_on_the_kernel_of_the_host(tmp_path: Path) -> None:
             "seed": 1,
         }
     )
-    outcome = runner.run(settings)
+    outcome = run_settings(settings)
     assert outcome.verdict is Valid.VALID, outcome.message
     assert not regression.ineffective_faults(outcome)
 

@@ -12,8 +12,8 @@ import yaml
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 
 STORIES = {file.stem: file for file in (Path(__file__).parents[2] / "examples").glob("*.yaml")}
 LONG = {"second-failure"}
@@ -27,7 +27,7 @@ def story(name: str) -> dict[str, Any]:
     "name", [pytest.param(s, marks=pytest.mark.slow) if s in LONG else s for s in sorted(STORIES)]
 )
 def test_every_story_is_valid(name: str) -> None:
-    outcome = runner.run(resolve({"seed": 1}, file=story(name)))
+    outcome = run_settings(resolve({"seed": 1}, file=story(name)))
     assert outcome.verdict is Valid.VALID, outcome.message
 
 

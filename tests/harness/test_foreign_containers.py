@@ -28,7 +28,7 @@ from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_ru
 from sunder.harness.worlds.containers.node import ContainerNode
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.provider import archive
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import STOPPED
 from sunder.nemeses import fault as faults
 

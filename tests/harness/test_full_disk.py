@@ -17,8 +17,8 @@ from small_nights import campaign
 
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.cli.main import call
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.judging import run_files
 from sunder.harness.report import results
 from sunder.harness.report.recording import Recording
@@ -122,9 +122,9 @@ def test_a_planted_bug_without_space_for_its_copy_of_the_store_is_reported_in_on
 
 def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -> None:
     settings = resolve({"workload": "register", "time": "2s", "seed": 5, "nemesis": "kill"})
-    whole = runner.run(settings)
+    whole = run_settings(settings)
     with file_limit(20_000):
-        cut = runner.run(settings, folder=tmp_path)
+        cut = run_settings(settings, folder=tmp_path)
         recording = Recording(tmp_path, settings)
         recording.save(cut)
     assert "is incomplete (File too large)" in " ".join(recording.problems)

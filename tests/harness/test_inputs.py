@@ -13,6 +13,7 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core import runner
 from sunder.harness.core.plan import faults_of
@@ -40,7 +41,7 @@ def test_faults_added_to_a_schedule_by_hand_are_healed_before_the_verdict(
 ) -> None:
     file = edited(calm, lambda s: s["faults"].append(fault), Path("hand.json"))
     whole = inputs.read(file)
-    outcome = runner.run(inputs.settings_in(whole, "sim", {}), whole.schedule)
+    outcome = run_settings(inputs.settings_in(whole, "sim", {}), whole.schedule)
     assert outcome.verdict == "valid", outcome.message
     assert outcome.history.header.families == (FAMILY_OF[fault["fault"]["fault"]],)
 
@@ -70,9 +71,9 @@ def test_all_faults_of_a_replayed_swarm_are_healed() -> None:
     faults."""
     settings = resolve({"preset": "swarm", "time": "4s", "seed": 2})
     disruptions = [t for t in faults_of(settings, 2) if isinstance(t.fault, Disruption)]
-    first = runner.run(settings)
+    first = run_settings(settings)
     shapes = [msgspec.structs.replace(first.schedule, seed=seed) for seed in range(2, 6)]
-    drawn = {runner.run(settings, s).history.header.families for s in shapes}
+    drawn = {run_settings(settings, s).history.header.families for s in shapes}
     assert disruptions
     assert all(set(first.history.header.families) <= set(families) for families in drawn)
 

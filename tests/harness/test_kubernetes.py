@@ -27,7 +27,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import RUN_LABEL
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
 

@@ -11,8 +11,8 @@ import pytest
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import node
-from sunder.harness.worlds.nodes import world as nodes_world
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes import running as nodes_world
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.harness.worlds.processes import Processes
 from sunder.history.cluster_state import ClusterState
 from sunder.nemeses.process import Pause, Restart

@@ -13,10 +13,10 @@ import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
 from sunder.harness.config import fault_schedule
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import plan as plans
-from sunder.harness.core import runner
 from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
@@ -117,7 +117,7 @@ TWO_WIPED = """
 @pytest.mark.slow
 def test_no_other_node_is_destroyed_before_all_replicas_agree() -> None:
     busy = settings(faults=TWO_WIPED, time="5s", rate=400, keys=100, concurrency=20)
-    result = runner.run(msgspec.structs.replace(busy, recovery_time_seconds=0.0))
+    result = run_settings(msgspec.structs.replace(busy, recovery_time_seconds=0.0))
     (quiesce,) = made(result, "quiesce")
     assert quiesce.complete is not None
     assert not quiesce.complete.value["verified"]
@@ -187,7 +187,7 @@ def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
 
 def test_a_swarm_requires_only_the_faults_that_it_chose() -> None:
     asked = settings(swarm=True, nemesis="partition,kill,stop,pause,clock", time="20s", seed=1)
-    result = runner.run(asked)
+    result = run_settings(asked)
     assert set(result.history.header.families) == set(plans.weights_of(asked, 1))
     assert result.verdict is Valid.VALID, result.message
 

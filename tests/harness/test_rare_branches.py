@@ -10,9 +10,9 @@ import pytest
 
 from sunder import store
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.store import exchange
 from sunder.store.config import Config
@@ -53,18 +53,18 @@ def test_no_file_copies_a_constant_that_may_change() -> None:
 
 
 def test_a_replay_uses_the_recorded_constants_and_not_those_of_the_seed() -> None:
-    first = runner.run(resolve({**SHORT, "options": {"exchange.PAGE_BYTES": 256}}))
+    first = run_settings(resolve({**SHORT, "options": {"exchange.PAGE_BYTES": 256}}))
     recorded = rare_branches.recorded_constants(first.history.header.config)
     assert recorded["exchange.PAGE_BYTES"] == 256
     assert len(recorded) > 1
-    assert runner.run(resolve(SHORT), first.schedule).journal == first.journal
+    assert run_settings(resolve(SHORT), first.schedule).journal == first.journal
     config = {k: v for k, v in first.schedule.config.items() if k != "options"}
-    old = runner.run(resolve(SHORT), msgspec.structs.replace(first.schedule, config=config))
+    old = run_settings(resolve(SHORT), msgspec.structs.replace(first.schedule, config=config))
     assert rare_branches.recorded_constants(old.history.header.config) == {}
 
 
 def test_constants_can_stay_at_their_defaults() -> None:
-    outcome = runner.run(resolve({**SHORT, "options": {"draw_constants": False}}))
+    outcome = run_settings(resolve({**SHORT, "options": {"draw_constants": False}}))
     assert rare_branches.recorded_constants(outcome.history.header.config) == {}
 
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
 from sunder.harness.databases import txdb
 from sunder.store.txdb.node import Node, Request
 from sunder.store.txdb.replication import NoLeader
@@ -68,13 +68,13 @@ def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(txdb, "Node", Careless)
-    assert runner.run(pausing("minority without leader")).verdict is Valid.VALID
-    found = runner.run(pausing("leader"))
+    assert run_settings(pausing("minority without leader")).verdict is Valid.VALID
+    found = run_settings(pausing("leader"))
     assert found.verdict is Valid.INVALID
     assert "Stale read" in found.message
-    again = runner.run(pausing("leader"), found.schedule)
+    again = run_settings(pausing("leader"), found.schedule)
     assert again.journal == found.journal, "a replay pauses the same nodes"
 
 
 def test_a_correct_database_survives_pauses_of_its_leader() -> None:
-    assert runner.run(pausing("leader")).verdict is Valid.VALID
+    assert run_settings(pausing("leader")).verdict is Valid.VALID

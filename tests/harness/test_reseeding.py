@@ -13,6 +13,7 @@ from commands import printed
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.worker import Request, work
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import flags, resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
@@ -62,7 +63,7 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
 
     def execute(settings: Settings, folder: Path | None = None) -> Outcome:
         ran.append(settings.reseed[-1][1] if settings.reseed else None)
-        outcome = runner.run(settings)
+        outcome = run_settings(settings)
         fails = ran[-1] == 2
         return msgspec.structs.replace(outcome, verdict=Valid.INVALID if fails else Valid.VALID)
 

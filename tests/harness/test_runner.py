@@ -12,9 +12,10 @@ import pytest
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import nemesis, runner
+from sunder.harness.core import nemesis
 from sunder.harness.core.nemesis import RECENT_NS, FaultNemesis
 from sunder.harness.core.outcome import Progress
 from sunder.harness.core.phases import load
@@ -156,7 +157,7 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
 def test_the_progress_line_and_the_report_count_the_same_operations() -> None:
     """Operations of a cart contain requests to the store, which must not be counted."""
     said: list[Progress] = []
-    outcome = runner.run(settings(workload="cart", nemesis="none"), progress=said.append)
+    outcome = run_settings(settings(workload="cart", nemesis="none"), progress=said.append)
     asked = [o for o in outcome.history.client if o.parent is None and isinstance(o.process, int)]
     assert said[-1].ok + said[-1].fail + said[-1].info == len(asked)
     every = [o for o in outcome.history.client if o.parent is None]  # the report also counts the final reads
@@ -171,7 +172,7 @@ def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> N
 
 
 def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_path: Path) -> None:
-    in_folder = runner.run(settings(), folder=tmp_path)
+    in_folder = run_settings(settings(), folder=tmp_path)
     assert (tmp_path / "history.jsonl").read_bytes() == in_folder.journal == result.outcome.journal
     assert read_journal(tmp_path / "history.jsonl").events == result.history.events
 
@@ -268,7 +269,7 @@ def test_sessions_are_guaranteed_if_quorums_overlap(more: dict[str, object], gua
 def test_a_system_without_probes_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Dynamo, "probe", lambda *_: None)
     said: list[Progress] = []
-    runner.run(settings(nemesis="none", options={"anti_entropy": False}), progress=said.append)
+    run_settings(settings(nemesis="none", options={"anti_entropy": False}), progress=said.append)
     assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]
 
 

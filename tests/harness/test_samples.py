@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner, samples
+from sunder.harness.core import samples
 from sunder.harness.core.samples import Sample
 
 SETTINGS = Settings(
@@ -18,7 +19,7 @@ SETTINGS = Settings(
 
 
 def test_collecting_metrics_does_not_affect_a_run(tmp_path: Path) -> None:
-    with_metrics, without = runner.run(SETTINGS, folder=tmp_path), runner.run(SETTINGS)
+    with_metrics, without = run_settings(SETTINGS, folder=tmp_path), run_settings(SETTINGS)
     assert with_metrics.trace == without.trace
     assert with_metrics.journal == without.journal
     taken = samples.read_samples(tmp_path / samples.FILE)

@@ -16,7 +16,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Skew
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]

@@ -24,7 +24,7 @@ from sunder.harness.worlds.hosts.provider import examine_hosts
 from sunder.harness.worlds.hosts.shell import HostShell, HostTunnel, Unreachable, on_each
 from sunder.harness.worlds.nodes.agents.host import HOME, MARK
 from sunder.harness.worlds.nodes.remote import RemoteBroken
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause
 
 pytestmark = pytest.mark.docker

@@ -8,15 +8,15 @@ import pytest
 
 from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
 from sunder.harness.databases.txdb import Txdb
 
 
 def run(seed: int, checker: str, **settings: Any) -> Verdict:
     """Runs a short test, and returns the verdict of one checker."""
     usual = {"workload": "append", "time": "4s", "nemesis": "partition", "nemesis_interval": "1s"}
-    outcome = runner.run(resolve({**usual, "seed": seed, **settings}))
+    outcome = run_settings(resolve({**usual, "seed": seed, **settings}))
     return next(verdict for verdict in outcome.verdicts if verdict.checker == checker)
 
 
@@ -75,7 +75,7 @@ def test_reads_by_clock_are_linearizable_if_the_clocks_and_the_commits_keep_to_t
     options: dict[str, Any], anomaly: str
 ) -> None:
     settings = {"workload": "cas-register", "time": "4s", "seed": 0, "faults": CLOCKS, "options": options}
-    ended = runner.run(resolve(settings))
+    ended = run_settings(resolve(settings))
     found = next(verdict for verdict in ended.verdicts if verdict.checker == "linearizability")
     assert (found.judged, found.valid) == (True, Valid.INVALID if anomaly else Valid.VALID)
     assert [each.kind for each in found.anomalies[:1]] == ([anomaly] if anomaly else [])

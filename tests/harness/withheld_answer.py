@@ -30,7 +30,7 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers import engine
 from sunder.harness.worlds.containers.engine import labels, new_run
 from sunder.harness.worlds.containers.reap import remove
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Restart
 
 LIMIT_S = 10.0

@@ -9,9 +9,9 @@ from containers import node_image
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core import runner
 
 # Some drivers use deprecated functions, or leave connections open.
 pytestmark = [pytest.mark.systems, pytest.mark.filterwarnings("ignore")]
@@ -86,7 +86,7 @@ def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any]
         DATABASES[system]
     except UsageError as missing:
         pytest.skip(str(missing))
-    ended = runner.run(
+    ended = run_settings(
         resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
     )
     assert ended.verdict is verdict, ended.message

@@ -25,7 +25,7 @@ from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
-from sunder.harness.worlds.real import RealWorld
+from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.nemeses.fault import DESTRUCTIVE, Evidence

@@ -11,7 +11,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
-from sunder.harness.worlds.real import RealWorld, has_program
+from sunder.harness.worlds.nodes.world import RealWorld, has_program
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.provider import Provider

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
-from sunder.harness.worlds.real import RealWorld
+from sunder.harness.worlds.nodes.world import RealWorld
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.provider import Provider

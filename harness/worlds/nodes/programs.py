@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Node, describe
@@ -18,7 +18,9 @@ from sunder.harness.core.world import Unsupported
 from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, JARS, SDK_OUTPUT, VERSION, Program, Ready
 from sunder.harness.worlds.nodes.transport import answers_http
-from sunder.harness.worlds.real import RealWorld
+
+if TYPE_CHECKING:
+    from sunder.harness.worlds.nodes.world import RealWorld
 
 _Answer = TypeVar("_Answer")
 

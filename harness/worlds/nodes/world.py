@@ -1,460 +1,104 @@
-"""Runs the system under test on real nodes, injects faults, and verifies each one."""
+"""The base of all worlds whose nodes are real processes. Such worlds differ only in where they find machines."""
 
-import asyncio
-import contextlib
-import re
-import time
-from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
-from functools import partial
-from itertools import accumulate, pairwise
-from typing import Any, TypeVar
-from weakref import WeakSet
+from __future__ import annotations
 
-import msgspec
-import uvloop
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, ClassVar
 
-from sunder.checkers.health.faults import UNCONFIRMED
-from sunder.harness.common import limits
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.processes import interruptible
-from sunder.harness.common.tasks import concurrently, explained, from_each
-from sunder.harness.core.client import Client
-from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
-from sunder.harness.worlds.nodes.client_processes import ClientProcesses
-from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
-from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode
-from sunder.harness.worlds.nodes.observer import observe
-from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
-from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.nodes.transport import NodeTransport
-from sunder.harness.worlds.processes import Processes, restart, states
-from sunder.history import alarms
-from sunder.history.cluster_state import EXITED, ClusterState
-from sunder.history.generator import NEVER
-from sunder.history.recorder import Recorder
-from sunder.nemeses.client import ClientFault
-from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.fault import Action, Evidence, Quiesce
-from sunder.nemeses.process import ProcessFault, Restart
-from sunder.nemeses.target import nodes_in
+from sunder.harness.common import scratch
+from sunder.harness.common.errors import unknown
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.test import Test
+from sunder.harness.core.world import World
 
-T = TypeVar("T")
-
-SCRAPE_NS = 1_000_000_000
-
-LAST_ANSWER_S = 10.0
-"""How long to wait for each node at the end of a run."""
+if TYPE_CHECKING:
+    from sunder.harness.worlds.nodes.node import RunningNode
+    from sunder.harness.worlds.nodes.provider import Provider
+    from sunder.harness.worlds.nodes.running import NodesWorld
 
 
-class NodesWorld:
-    """Implements sunder.harness.core.world.RunningWorld."""
+@dataclass(frozen=True, kw_only=True)
+class RealWorld(World):
+    """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
 
-    def __init__(
-        self,
-        nodes: Iterable[str],
-        programs: BuildProgram,
-        provider: Provider,
-        seed: int,
-        *,
-        families: tuple[str, ...] = (),
-        begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
-        clients: ClientProcesses | None = None,
-    ) -> None:
-        """`families` are the families of faults that can be injected. The seed decides random details of the faults.
+    is_disposable: ClassVar[bool] = False
+    """Whether sunder makes new machines for each run. Their data directories are then in memory."""
 
-        `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
-        `clients`, each client runs in its own process, so that faults can pause or kill it.
-        """
-        self.seed = seed
-        self.provider = provider
-        self.nodes = tuple(nodes)
-        self._make_program = programs
-        self._families = ("partition", *families)
-        self._begin = begin
-        self._clients = clients
-        self._nodes: dict[str, RunningNode] = {}
-        self._made = {name: asyncio.Event() for name in self.nodes}
-        self._ready = {name: asyncio.Event() for name in self.nodes}
-        self._processes = Processes(self._nodes, self.now_ns)
-        self._mechanisms: list[Mechanism] = []
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._transports: WeakSet[NodeTransport] = WeakSet()
-        self._one_fault = asyncio.Lock()
-        self._started_ns: int | None = None
-        self.loop: asyncio.AbstractEventLoop | None = None
-        """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
-        self._stopping: asyncio.Future[None] | None = None
+    def provide(self, test: Test, folder: Path) -> Provider:
+        """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""
+        raise NotImplementedError
 
-    def now_ns(self) -> int:
-        return 0 if self._started_ns is None else time.monotonic_ns() - self._started_ns
+    def uses_images(self, database: Database) -> bool:
+        """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
+        return bool(database.image)
 
-    def sleep(self, delay_ns: int) -> Awaitable[None]:
-        return asyncio.sleep(delay_ns / 1e9)
+    def starts_programs(self, database: Database) -> bool:
+        """Whether sunder decides which program each node runs, so that it can change the program."""
+        return not self.finds_running_nodes(database)
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
-        task = asyncio.get_running_loop().create_task(coroutine, name=name)
-        self._tasks.add(task)  # keep a reference, because the event loop has only a weak one
-        task.add_done_callback(self._tasks.discard)
-        return task
+    def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
+        from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+        from sunder.harness.worlds.nodes.programs import Programs
+        from sunder.harness.worlds.nodes.running import NodesWorld
 
-    def node(self, name: str) -> RunningNode:
-        """Returns the node with this name, which must have been started."""
-        return self._nodes[name]
+        test, database = cluster.test, cluster.database
+        programs = Programs(cluster, self, database)
 
-    def report_to(self, recorder: Recorder) -> None:
-        """Does nothing, because real nodes show only what they are asked for."""
+        async def begin(nodes: Mapping[str, RunningNode]) -> None:
+            await concurrently(map(programs.check_releases, nodes.values()))
+            await cluster.begin()
 
-    def summary(self) -> Summary:
-        addresses = {name: f"http://{node.address}:{node.program.port}" for name, node in self._nodes.items()}
-        return Summary(time.time_ns() - self.now_ns(), addresses if self.provider.stays_reachable else None)
-
-    # Start and stop
-
-    async def start(self) -> None:
-        """Starts all nodes, and waits until they are ready. Raises NodeProblem if this fails.
-
-        If the nodes are already running, only sets the run's clock to zero.
-
-        Call `stop` at the end, even after an error.
-        """
-        if self._started_ns is not None:  # the nodes were started before the run
-            self._started_ns = time.monotonic_ns()
-            return
-        addresses = await self.provider.prepare()
-        programs = {name: self._make_program(name, dict(addresses)) for name in self.nodes}
-        start_seconds = max(program.start_seconds for program in programs.values())
-        try:
-            async with asyncio.timeout(start_seconds):
-                await concurrently(self._make_node(*each) for each in programs.items())
-                # `_make_node` adds each node when it has started. Put the nodes back into their original order.
-                self._nodes = {name: self._nodes[name] for name in self.nodes}
-                self._processes = Processes(self._nodes, self.now_ns)
-                self._mechanisms = [
-                    each(self._nodes, self.now_ns, lambda: self.seed) for each in needed(self._families)
-                ]
-                for each in self._mechanisms:
-                    await each.set_up()
-                await concurrently(self._start_node(node) for node in self._nodes.values())
-        except TimeoutError:
-            late = [node for node in self._nodes.values() if node.obstacle]
-            why = "; ".join(f"{node.name}: {node.obstacle}" for node in late)
-            with contextlib.suppress(NodeProblem):
-                why += f"; {await late[0].log_end()}" if late else ""
-            raise NotReady(
-                f"Not every node was ready after {start_seconds:g} s ({why or 'no answer'}). If this machine is "
-                "busy, use fewer nodes, or try again later."
-            ) from None
-        await self.provider.check(self._nodes)
-        for node in self._nodes.values():
-            node.on_restart = self._put_back
-        if self._clients is not None:
-            self._clients.start_server()
-        if self._begin is not None:
-            await self._begin(self._nodes)
-        await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
-        await concurrently(node.announce_run() for node in self._nodes.values())
-        self._started_ns = time.monotonic_ns()
-
-    async def _make_node(self, name: str, program: Program) -> None:
-        for tree in program.trees.values():
-            if not tree.is_dir():
-                raise NotReady(
-                    f"There is no directory {tree}: give the directory that contains the package `{tree.name}`."
-                )
-        if program.after and program.image:  # the container of an image starts its program at once
-            await self._made[program.after].wait()
-            await self._await_node(self._nodes[program.after])
-        self._nodes[name] = await self.provider.machine(name, program)
-        self._made[name].set()
-
-    async def _start_node(self, node: RunningNode) -> None:
-        if node.program.after:
-            await self._ready[node.program.after].wait()
-        await node.launch()
-        await self._await_node(node)
-        self._ready[node.name].set()
-
-    async def _await_node(self, node: RunningNode) -> None:
-        with explained(node.name, lambda: node.obstacle):
-            is_ready = await node.answers(node.program.start_seconds)
-        if not is_ready:
-            raise NotReady(f"{node.name} does not answer: {node.obstacle}; {await node.log_end()}")
-
-    async def _put_back(self, node: RunningNode) -> None:
-        """Makes sure that active faults continue after a node has restarted."""
-        for each in self._mechanisms:
-            await each.put_back(node)
-        await self._processes.put_back(node)
-        node.lacks_faults = False
-
-    async def _notice_restarts(self) -> None:
-        """Records exits. Injects the active faults again on nodes that an engine or a service manager has restarted."""
-        await from_each(self._nodes.values(), _notice_exits)
-        for node in self._nodes.values():
-            if node.lacks_faults:
-                with contextlib.suppress(NodeProblem):  # the next call tries again
-                    await self._put_back(node)
-
-    async def stop(self) -> None:
-        """Collects the logs, and frees all machines. This ends all faults. Further calls do nothing."""
-        stopping = self._stopping = self._stopping or asyncio.ensure_future(self._stop())
-        cancelled: asyncio.CancelledError | None = None
-        while not stopping.done():
-            try:
-                await asyncio.shield(stopping)
-            except asyncio.CancelledError as again:
-                cancelled = again  # finish the clean-up first
-        if cancelled is not None:
-            raise cancelled
-        stopping.result()
-
-    async def _stop(self) -> None:
-        self._processes.end_throttling(self.nodes)
-        await self.provider.settle()
-        for transport in [*self._transports]:
-            transport.close()
-        await asyncio.gather(
-            *(self.provider.collect(name) for name in (*self.nodes, *self.provider.other_logs))
-        )
-        for node in self._nodes.values():
-            node.remote.close()
-        await limits.in_thread(None, self.provider.release)
-
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
-        """Runs `main` on a new event loop. Always calls `stop` at the end.
-
-        Raises KeyboardInterrupt after Ctrl-C, SIGTERM or SIGHUP.
-        """
-        with interruptible():
-            try:
-                with asyncio.Runner(loop_factory=lambda: self.loop or uvloop.new_event_loop()) as runner:
-                    return runner.run(self._run_and_stop(main))
-            finally:
-                # `stop` frees the machines, but a second Ctrl-C may have interrupted it. So free them again.
-                self.provider.release()
-
-    async def _run_and_stop(self, main: Coroutine[Any, Any, T]) -> T:
-        try:
-            return await main
-        finally:
-            await self.stop()
-
-    def logs(self) -> dict[str, str]:
-        paths = {name: self.provider.log(name) for name in (*self.nodes, *self.provider.other_logs)}
-        logs = {
-            name: path.read_text(errors="replace") if path.exists() else "" for name, path in paths.items()
-        }
-        for name, node in self._nodes.items():
-            for path, output in node.log_files.outputs(0).items():
-                logs[name + re.sub(r"[^\w.]+", "-", path.removesuffix(".log"), flags=re.ASCII)[-150:]] = (
-                    output.text + "\n"
-                )
-        return logs
-
-    def output(self, node: str) -> Output:
-        path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
-        log = path.read_bytes() if path.exists() else b""
-        if (stamps := self.provider.line_times.get(node)) is not None:
-            began_ns = time.time_ns() - self.now_ns()
-            times = [Written(line, at_ns - began_ns, at_ns - began_ns) for line, at_ns in enumerate(stamps)]
-            times.append(Written(len(stamps), 0, self.now_ns()))  # the provider may have added lines
-        else:
-            sizes = [*running.log_sizes, (time.monotonic_ns(), len(log))]
-            times = [*_times_by_size(log, [(at_ns - zero_ns, size) for at_ns, size in sizes])]
-        return Output(
-            b"\n".join(log.splitlines()).decode(errors="replace"),
-            times,
-            [
-                (line, earliest_ns - zero_ns, at_ns - zero_ns)
-                for line, earliest_ns, at_ns in running.assertions
-            ],
-            self.provider.unread.get(
-                node, running.log_files.problem if path.exists() else "it was not copied from the node"
-            ),
-            running.log_files.outputs(zero_ns),
+        clients = ClientProcesses(database.client_type(), database.client_options, test.concurrency)
+        return NodesWorld(
+            test.nodes,
+            programs.build,
+            self.provide(test, folder or scratch.until_exit("run")),
+            test.seed,
+            families=test.families,
+            begin=begin,
+            clients=clients if "client" in test.families else None,
         )
 
-    # Clients
+    def problems(self, test: Test) -> Iterator[str]:
+        database, name = test.database, test.database.name
+        is_given = self.uses_images(database) or self.finds_running_nodes(database)
+        for option in ("release", "upgrade_to", "arguments"):
+            if is_given and getattr(database, option):
+                yield f"{option} has no effect on nodes that come from an image or are already running: leave it out"
+        for option in ("release", "upgrade_to"):
+            if (folder := getattr(database, option)) and not Path(folder).is_dir():
+                yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
+        if "membership" in test.families and not (
+            self.starts_programs(database) and (database.data or not database.image)
+        ):
+            yield (
+                "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
+                f"add them to {name}, or leave out membership"
+            )
+        if not database.client_port:
+            yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
+        if self.nodes < database.nodes_min and self.starts_programs(database):
+            yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"
+        if test.preload_mb > database.data_mb and self.is_disposable and database.data:
+            yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` of {name}"
 
-    def endpoint(self, node: str) -> tuple[str, int]:
-        return self._nodes[node].endpoint
-
-    def host(self, client: type[Client]) -> type[Client]:
-        return client if self._clients is None else self._clients.remote_client
-
-    def transport(self, node: str, *, client: str) -> NodeTransport:
-        """Returns a new connection to the node."""
-        assert node in self.nodes, node
-        transport = NodeTransport(lambda: self._nodes[node].endpoint)
-        self._transports.add(transport)
-        return transport
-
-    async def scrape(self, node: str) -> bytes | None:
-        request = self._nodes[node].program.scrape
-        if not request:
-            raise Unsupported("This system has no metrics page.")
-        with closing(NodeTransport(lambda: self._nodes[node].endpoint)) as transport:
-            try:
-                response = await transport.request(request, SCRAPE_NS)
-            except (Refused, Silence):
-                return None
-        head, _, page = response.partition(b"\r\n\r\n")
-        return page if head.startswith(b"HTTP/1.1 200") else None
-
-    async def cluster_state(self) -> ClusterState:
-        """Returns the current state of every node and link.
-
-        This takes about 300 ms longer if a link is broken although no fault has cut it.
-        """
-        if not self._one_fault.locked():  # an injection may take minutes, for example while a node starts
-            async with self._one_fault:
-                await self._notice_restarts()
-        return await observe(self._nodes, self._mechanisms)
-
-    async def processes(self, *, recovered: bool) -> alarms.Processes:
-        down = await from_each(self._nodes.values() if recovered else (), _down)
-        async with self._one_fault:
-            unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
-        down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
-        return alarms.Processes(
-            tuple(self._timed(each) for node in self._nodes.values() for each in node.exits), down
-        )
-
-    def _timed(self, ended: alarms.Exit) -> alarms.Exit:
-        """Returns an exit with the times of the run."""
-        zero_ns = self._started_ns or 0
-        return msgspec.structs.replace(
-            ended,
-            running_ns=ended.running_ns - zero_ns,
-            at_ns=ended.at_ns - zero_ns,
-            cause=alarms.STARTING_CLUSTER if ended.at_ns < zero_ns else ended.cause,
-        )
-
-    async def absent(self) -> dict[str, str]:
-        problems = await from_each(self._nodes.values(), _obstacle)
-        return {name: problem for name, problem in problems.items() if problem}
-
-    @property
-    def restart_ns(self) -> int:
-        return int(max(node.program.restart_seconds for node in self._nodes.values()) * 1e9)
-
-    # Faults
-
-    def support(self, family: str) -> Support:
-        """Returns whether faults of this family can be injected.
-
-        The answer is more accurate after `start`, which examines the nodes.
-        """
-        for each in self._mechanisms:
-            if family in each.families:
-                return each.supported[family]
-        always = {each.family: each for each in ALWAYS} if self._mechanisms else {}  # the nodes have started
-        return always.get(family) or self.provider.support(family)
-
-    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-        """Injects a fault. If another injection is in progress, waits for it first.
-
-        After a restart, waits until the nodes answer, or until the time `until_ns`.
-
-        Raises Unsupported if the nodes do not support the fault, and NodeProblem if the injection fails.
-        """
-        if isinstance(fault, ClientFault):
-            if self._clients is None:
-                raise Unsupported("the clients have no processes of their own: add --nemesis client")
-            return await self._clients.inject(fault, self.now_ns)
-        async with self._one_fault:
-            await self._notice_restarts()
-            if isinstance(fault, Restart):
-                members = tuple(name for name in fault.nodes if not self._nodes[name].has_left)
-                fault = msgspec.structs.replace(fault, nodes=members)
-            if isinstance(fault, Restart) and fault.upgraded:
-                return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
-            if isinstance(fault, ProcessFault):
-                return await self._processes.inject(fault, until_ns)
-            if isinstance(fault, DatabaseFault | Quiesce):
-                raise by_others(fault)
-            assert set(nodes_in(fault)) <= self._nodes.keys(), fault
-            # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
-            return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
-
-    async def _upgrade(self, nodes: list[RunningNode], version: str) -> Evidence:
-        """Starts another version of the system on each node whose process has exited.
-
-        The upgrade is verified if these nodes answer and run the new version.
-        """
-        await concurrently(node.kill_children() for node in nodes)
-        before = await states(nodes)
-        dead = [node for node in nodes if before[node.name] == "dead"]
-        wanted: dict[str, str] = {}
-        unchanged: dict[str, object] = {}
-        for node in dead:
-            if node.program.another is None:
-                raise Unsupported("there is no other version to start")
-            program = node.program.another(version)
-            wanted[node.name] = program.environment[VERSION]
-            if program.is_like(node.program):
-                unchanged[UNCONFIRMED] = (
-                    f"the upgrade started the same program on {node.name}: let `image`, `command`, `files` or "
-                    "`environment` depend on `self.version`"
-                )
-            await node.change(program)
-        started = await restart(dead, self.now_ns)
-        found = await from_each(dead, lambda node: node.version())
-        return msgspec.structs.replace(
-            started,
-            verified=started.verified and bool(dead) and found == wanted,
-            mechanism="a new process of another version with the same data directory",
-            after={name: f"{started.after[name]}, version {each}" for name, each in found.items()}
-            | unchanged,
-        )
-
-    def _mechanism(self, family: str, *, heals: bool = False) -> Mechanism:
-        """Returns the mechanism that injects these faults. Raises Unsupported if it is not set up, or does not work."""
-        for each in self._mechanisms:
-            if family in each.families:
-                if not each.supported[family].mechanism and not heals:
-                    raise Unsupported(each.supported[family].remedy)
-                return each
-        raise Unsupported(
-            f"The nodes were not prepared for {family} faults: add {family} to the run's faults."
-        )
+    def upgrade_problem(self, database: Database, version: str) -> str:
+        if not self.starts_programs(database):
+            return "sunder can upgrade only nodes that it starts from `image` or `command`"
+        known = database.options().get("version")
+        if not version:
+            needed = "an upgrade needs the new version: add --option upgrade_to=FOLDER"
+            return "" if database.upgrade_to else needed + (", or `version` to the fault" if known else "")
+        if known is None:
+            return f"{database.name} has no option `version` in its class: add --option upgrade_to=FOLDER instead"
+        choices = [str(each) for each in known.form.choices]
+        return "" if version in choices else str(unknown("version", version, choices))
 
 
-async def _notice_exits(node: RunningNode, *, is_last: bool = False) -> str:
-    """Does the same as `node.notice_exits`. Returns the problem if the machine does not answer."""
-    try:
-        await node.notice_exits(is_last=is_last)
-    except NodeProblem as problem:  # the next call tries again
-        return str(problem)
-    return ""
-
-
-async def _down(node: RunningNode) -> str:
-    """Waits a little for a node. Returns why it does not serve clients, or ""."""
-    with contextlib.suppress(NodeProblem):
-        if await node.answers(LAST_ANSWER_S):
-            return ""
-        if await node.state() == "dead":
-            return EXITED
-    return node.obstacle or "no answer"
-
-
-def _times_by_size(log: bytes, sizes: Sequence[tuple[int, int]]) -> Iterator[Written]:
-    """Says when the lines of a log were written. `sizes` has some times, each with the size of the log."""
-    starts = [0, *accumulate(map(len, log.splitlines(keepends=True)))]
-    for (earliest_ns, before), (latest_ns, after) in pairwise(sizes):
-        if before < after:
-            yield Written(bisect_left(starts, before), earliest_ns, latest_ns)
-
-
-async def _obstacle(node: RunningNode) -> str:
-    """Returns why the node does not serve clients, or ""."""
-    obstacle = await node.unready()
-    try:
-        return EXITED if obstacle and await node.stays_dead() else obstacle
-    except NodeProblem as problem:  # the machine may still come back
-        return f"{obstacle}; {problem}"
+def has_program(database: Database) -> bool:
+    """Whether the class of a database says which program its nodes run."""
+    return bool(database.packages) or database.defines("command")

@@ -36,7 +36,7 @@ from sunder.harness.core.test import Test
 from sunder.harness.worlds import vm
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.nodes.world import NodesWorld
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.harness.worlds.vm import interruptions
 from sunder.harness.worlds.vm.build import NODES
 from sunder.harness.worlds.vm.containers import EmulatedContainers

@@ -18,10 +18,10 @@ from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.core.plan import FOREVER, list_seeds
 from sunder.harness.core.test import Test
 from sunder.harness.worlds.containers.compose import Project, Service
+from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import images, saved
 from sunder.harness.worlds.vm.build import Content
-from sunder.harness.worlds.vm.world import Emulator
 from sunder.nemeses import schedule as schedules
 
 HOME = "/root"
@@ -115,7 +115,7 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
         raise UsageError(f"the emulated machine cannot load the module {other}: name its file with --plugin")
     test = make_test(settings)
     system, world = test.database, test.world
-    assert isinstance(world, Emulator), world
+    assert isinstance(world, ContainerWorld), world
     own = {*plugins.files(), *(own_files.named(plugins.watch_nodes(test)[0], names) if names else ())}
     image, project, ids, mounted = "", None, {}, {}
     if world.uses_images(system):
