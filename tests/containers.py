@@ -7,8 +7,8 @@ from functools import cache
 from pathlib import Path
 
 import msgspec
+from building import program_of
 
-from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo.database import CONFIG, PEER_PORT, Dynamo
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.containers.provider import Containers
@@ -27,7 +27,7 @@ def node_image() -> str:
 
 def program(node: str, addresses: Mapping[str, str], code: Path = ROOT) -> Program:
     """Returns the program that runs a node. `code` is the folder that contains the package `store`."""
-    usual = Dynamo(Settings()).program(node, addresses)
+    usual = program_of(Dynamo(), node, addresses)
     peers = {name: f"{address}:{PEER_PORT}" for name, address in addresses.items()}
     return msgspec.structs.replace(
         usual,

@@ -17,7 +17,7 @@ from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.nemeses.fault import FAMILIES
-from sunder.workloads import FILES, WORKLOADS
+from sunder.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[1]
 ROOMS = ("harness", "workloads", "checkers", "nemeses", "history", "store")
@@ -103,7 +103,6 @@ def test_every_file_is_imported() -> None:
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
     used |= {f"sunder.harness.databases.{name}" for name in DATABASES}  # likewise
     used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
-    used |= {f"sunder.workloads.{name}" for name in FILES.split()}  # loaded by name
     used |= {
         f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")
     }

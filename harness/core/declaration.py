@@ -154,9 +154,10 @@ class Declaration:
     def client_options(self) -> dict[str, Any]:
         """The chosen options, except those of the database that would replace a method of the client."""
         client = self.client_type()
-        return {
-            name: v for name, v in self.chosen.items() if name in client.options or not hasattr(client, name)
+        methods = {
+            name for name in self.chosen if hasattr(Client, name) or callable(getattr(client, name, None))
         }
+        return {name: v for name, v in self.chosen.items() if name in client.options or name not in methods}
 
     @cached_property
     def chosen_client(self) -> type[Client]:

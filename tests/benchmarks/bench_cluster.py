@@ -34,13 +34,8 @@ from sunder.harness.campaign.jobs import Job, JobResult  # noqa: E402
 from sunder.harness.campaign.outcomes.database import Outcomes  # noqa: E402
 from sunder.harness.campaign.pool import Pool, run_jobs  # noqa: E402
 from sunder.harness.campaign.queue import Queue  # noqa: E402
-from sunder.harness.campaign.scheduler import (
-    RunJobs,
-)
-from sunder.harness.campaign.worker import (
-    Job,
-    Request,
-)
+from sunder.harness.campaign.scheduler import RunJobs  # noqa: E402
+from sunder.harness.campaign.worker import Request  # noqa: E402
 from sunder.harness.config.configuration import resolve  # noqa: E402
 
 FAKE = "fake_runner:run"

@@ -96,7 +96,7 @@ def test_a_garbled_answer_is_quoted_with_escapes_and_cut(
 
     async def read_twice() -> None:
         connection = DriverConnection(kind, lambda _: sunder.Node("n1", "", 1), workload=workload)
-        client = WORKLOADS[workload].client(connection, 0, Options())
+        client = WORKLOADS[workload].invoker(connection, 0, Options())
         for _ in range(2):
             asked = recorder.invoke(client.prepare(Op(0, "invoke", f, "x")))
             recorder.complete(await client.invoke(asked, recorder))

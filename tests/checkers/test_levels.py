@@ -8,11 +8,11 @@ from random import Random
 from typing import Any
 
 import pytest
+from building import guarantees_of
 
 import sunder
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.settings import Settings
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Op
 
@@ -32,7 +32,7 @@ class Keeping(sunder.Client):
 def guarantees(guarantee: Any, client: type[sunder.Client] = Plain) -> dict[str, Any]:
     described = {"client": client, "guarantees": {"register": guarantee} if guarantee else {}}
     system: Any = type("Toy", (sunder.Database,), described)
-    return system(Settings(workload="register")).build_guarantees()
+    return guarantees_of(system())
 
 
 DATA = ("lost_writes", "sessions", "causal", "sequential", "linearizability", "siblings")

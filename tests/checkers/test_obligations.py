@@ -5,13 +5,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from building import guarantees_of
 from commands import command
 
 import sunder
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.config.settings import Settings
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -215,6 +215,6 @@ def test_a_guarantee_means_what_it_says(
 
     if terms is None:
         with pytest.raises(ValueError, match="waived"):
-            Mine(Settings(workload=workload)).build_guarantees()
+            guarantees_of(Mine(), workload)
     else:
-        assert terms.items() <= Mine(Settings(workload=workload)).build_guarantees()[workload].items()
+        assert terms.items() <= guarantees_of(Mine(), workload)[workload].items()

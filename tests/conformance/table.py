@@ -6,13 +6,13 @@ import ast
 from pathlib import Path
 from typing import NamedTuple, get_args
 
-from sunder.harness.config.settings import World
+from sunder.harness.config.registry import WORLDS
 from sunder.nemeses.fault import FAMILIES, FAMILY_OF, Action
 
 HERE = Path(__file__).parent
 PAGE = HERE.parents[1] / "docs" / "reference" / "conformance.md"
 
-TESTED = tuple(world for world in get_args(World) if world not in ("vm", "kubernetes"))
+TESTED = tuple(world for world in WORLDS if world not in ("vm", "kubernetes"))
 """The worlds in which the tests run. The others inject faults with the same code as `docker`."""
 
 OTHERS = (

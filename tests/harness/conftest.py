@@ -12,10 +12,9 @@ from types import ModuleType
 import fake_runner
 import pytest
 
-from sunder.harness import run
 from sunder.harness.campaign import scheduler
 from sunder.harness.cli.main import call
-from sunder.harness.config import plugins
+from sunder.harness.config import build, plugins
 from sunder.harness.judging import verdicts
 
 
@@ -31,8 +30,7 @@ def alone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def fake(alone: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    monkeypatch.setitem(sys.modules, "sunder.harness.core.runner", fake_runner)
-    monkeypatch.setattr(run, "runner", fake_runner, raising=False)
+    monkeypatch.setattr(build, "run_settings", fake_runner.run)
     monkeypatch.setattr(verdicts, "judge", fake_runner.judge)
     return fake_runner
 
@@ -63,7 +61,7 @@ def calm(recorded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
 @pytest.fixture
 def at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """An empty working directory. Plugins that the test loads are removed afterwards."""
-    known = [(each.registry, set(each.registry)) for each in plugins.KINDS]
+    known = [(registry, set(registry)) for _, registry in plugins.KINDS.values()]
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv(plugins.VARIABLE, "")
     before = set(sys.modules)

@@ -6,7 +6,6 @@ import asyncio
 from typing import Any
 
 import pytest
-from sunder.harness.cli.commands.trial import Wrong, check_held_lock
 
 import sunder
 from sunder.harness.cli.commands.smoke_test import Wrong, check_held_lock

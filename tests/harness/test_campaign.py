@@ -34,7 +34,7 @@ from sunder.harness.campaign.outcomes import junit, message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.pool import Worker, run_jobs
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.campaign.worker import Answer, Job, Request, work
+from sunder.harness.campaign.worker import Answer, Request, work
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS

@@ -13,7 +13,7 @@ import pytest
 
 import sunder
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.worlds.nodes.client_processes import Processes
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.history.generator import draws
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ResumeClients, random_fault
 from sunder.nemeses.fault import Evidence
@@ -56,8 +56,11 @@ def play(scene: Callable[[DriverConnection, Inject], Awaitable[None]]) -> None:
     """Runs a scene with a connection of client 3, and a function that injects faults."""
 
     async def main() -> None:
-        processes = Processes(Holder, {"step": 2}, 10)
-        connection = DriverConnection(processes.kind(), lambda _: sunder.Node("n1", "here", 1), number=13)
+        processes = ClientProcesses(Holder, {"step": 2}, 10)
+        processes.start_server()
+        connection = DriverConnection(
+            processes.remote_client, lambda _: sunder.Node("n1", "here", 1), number=13
+        )
         await scene(connection, lambda fault: processes.inject(fault, time.monotonic_ns))
 
     asyncio.run(main())

@@ -5,23 +5,23 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from building import program_of
 from virtual_world import VirtualWorld
 
+import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, MissingDriver
-from sunder.harness.config.settings import Settings
-from sunder.harness.core import session
 from sunder.harness.core.world import Output
-from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history.alarms import Processes
 
 
@@ -45,27 +45,17 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         await asyncio.gather(pass_on(reader, onward), pass_on(source, writer))
 
 
-class LocalNode:
-    """The only node: a proxy on this machine."""
-
-    endpoint = ("127.0.0.1", 0)
-
-    async def software(self, _packages: Sequence[str]) -> dict[str, str]:
-        return {}
-
-
 class LocalWorld(VirtualWorld):
     """A world with one node, and with real time."""
 
-    def __init__(self, system: Any) -> None:
+    def __init__(self, cluster: sunder.Cluster) -> None:
         super().__init__(("n1",))
-        self._loop.close()
         self._loop = asyncio.new_event_loop()
         self._began = time.monotonic_ns()
-        self._system = system
+        self._cluster = cluster
         # Use new names, because the emulator still has the data of earlier runs.
-        system.suffix = f"-{self._began}"
-        self._node = LocalNode()
+        cluster.suffix = f"-{self._began}"
+        self._node = self.controls["n1"]
 
     def now_ns(self) -> int:
         return time.monotonic_ns() - self._began
@@ -78,11 +68,15 @@ class LocalWorld(VirtualWorld):
             lambda reader, writer: self.spawn(serve(reader, writer), name="proxy"), "127.0.0.1"
         )
         self._node.endpoint = self._server.sockets[0].getsockname()
-        ready = self._system.program("n1", {"n1": "127.0.0.1"}).ready
+        ready = (
+            Programs(self._cluster, sunder.Docker(), self._cluster.database)
+            .build("n1", {"n1": "127.0.0.1"})
+            .ready
+        )
         async with asyncio.timeout(60):
             while await ready(*self._node.endpoint):
                 await asyncio.sleep(0.1)
-        await self._system.begin({"n1": self._node})
+        await self._cluster.begin()
 
     async def stop(self) -> None:
         self._server.close()
@@ -93,9 +87,6 @@ class LocalWorld(VirtualWorld):
     async def processes(self, *, recovered: bool) -> Processes:
         return Processes((), {})
 
-    def transport(self, node: str, *, client: str) -> NodeTransport:
-        return NodeTransport(lambda: self._node.endpoint, client)
-
 
 @pytest.fixture(params=["dynamodb", "bigtable", "spanner"])
 def service(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
@@ -103,10 +94,10 @@ def service(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         kind: Any = DATABASES[request.param]
     except MissingDriver as missing:
         pytest.skip(str(missing))
-    system = kind(Settings(system=request.param, workload="counter"))
+    system = kind()
     if system.emulator_folder() is None:
         pytest.skip(f"{request.param}: {system.install}")
-    program = system.program("n1", {"n1": "127.0.0.1"})
+    program = program_of(system, "n1", {"n1": "127.0.0.1"})
     for path, content in program.files.items():
         (tmp_path / Path(path).name).write_bytes(content)
     [(folder, tree)] = program.trees.items()
@@ -120,10 +111,7 @@ def service(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
 def test_updates_are_lost_only_if_the_client_overwrites(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def world(_settings: Settings, _seed: int, _folder: Any, system: Any) -> LocalWorld:
-        return LocalWorld(system)
-
-    monkeypatch.setattr(session, "build_world", world)
+    monkeypatch.setattr(sunder.Docker, "open", lambda _world, cluster, _folder: LocalWorld(cluster))
     busy = {
         "system": service,
         "nodes": 1,

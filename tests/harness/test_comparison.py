@@ -5,25 +5,25 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
 import pytest
+from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.phases.final_reads import read_final_state
 from sunder.harness.core.phases.recovery import recover
-from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.core.session import open_session
 from sunder.harness.report import agreement
 from sunder.history.journal import MemoryJournal, read_journal
-from sunder.history.op import READER, Header, Op
+from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
+from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options
 
@@ -52,6 +52,11 @@ class Client(sunder.Client):
     async def write(self, key: str, value: int) -> None: ...
 
 
+class Formed(sunder.Database):
+    async def formed(self, cluster: sunder.Cluster) -> bool:
+        return True
+
+
 def ended(
     answers: Answers, guarantee: str, *, follow_leader: str = "none", **settings: Any
 ) -> dict[str, Verdict]:
@@ -67,37 +72,10 @@ def ended(
         "follow_leader": follow_leader,
     }
     kind = type("Toy", (Client,), own)
-    chosen = Settings(workload="register", nodes=3, world="docker", **settings)
-    system: Any = type("Replicated", (sunder.Database,), {"client": kind})(chosen)
-    header = Header(
-        system="toy", workload="register", nodes=world.nodes, guarantees=system.build_guarantees()
-    )
-    journal = MemoryJournal(header)
-    recorder = Recorder(journal, world.now_ns)
-
-    def client(process: str, node: str) -> Any:
-        to = sunder.Node(node if process.startswith(f"{READER}-") else "n1", "", 1)
-        return WORKLOADS["register"].client(DriverConnection(kind, lambda _: to), process, Options())
-
-    async def nothing() -> None: ...
-
-    session: Any = SimpleNamespace(
-        world=world,
-        recorder=recorder,
-        journal=journal,
-        inspector=Inspector({}, cast("Any", world), recorder),
-        progress=None,
-        client=client,
-        nemesis=SimpleNamespace(record_state=nothing),
-        system=system,
-        parts=lambda: [session],
-        test=SimpleNamespace(
-            recovery_ns=30_000_000_000,
-            schedule=SimpleNamespace(keys=("x",)),
-            workload=WORKLOADS["register"],
-            settings=chosen,
-        ),
-    )
+    database = type("Replicated", (Formed,), {"client": kind})()
+    session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",)), **settings))
+    journal, recorder = session.journal, session.recorder
+    header = read_journal(journal.bytes()).header
 
     async def last_phases() -> None:
         for value in (5, 7):
@@ -231,7 +209,8 @@ def test_a_write_gets_the_context_of_its_read_and_may_replace_only_these_values(
 
     async def play() -> None:
         clients = [
-            WORKLOADS["register"].client(DriverConnection(kind, lambda _: node), i, Options()) for i in (0, 1)
+            WORKLOADS["register"].invoker(DriverConnection(kind, lambda _: node), i, Options())
+            for i in (0, 1)
         ]
         steps = [(0, "put", 1), (0, "get", None), (1, "put", 2), (0, "put", 3), (1, "get", None)]
         for at, (i, f, value) in enumerate(steps):

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import declared_by, faults_of
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import plan as plans
 from sunder.harness.databases.dynamo import database as dynamo
 from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
 
@@ -41,11 +41,8 @@ def test_the_option_unrestricted_lifts_the_budget_and_the_guarantees() -> None:
     lifted = resolve(
         {"nemesis": "wipe,rollback", "workload": "register", "options": {"w": 1}, "unrestricted": True}
     )
-    assert dynamo.Dynamo(kept).build_guarantees()["lost_writes"] == "causal"
-    assert (
-        not {"lost_writes", "resurrection", "set_full", "cart"}
-        & dynamo.Dynamo(lifted).build_guarantees().keys()
-    )
+    assert declared_by(kept)["lost_writes"] == "causal"
+    assert not {"lost_writes", "resurrection", "set_full", "cart"} & declared_by(lifted).keys()
 
 
 def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> None:
@@ -53,7 +50,7 @@ def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> Non
         """The nodes that each part of the plan destroys."""
         settings = resolve({"nemesis": "wipe,rollback,rot", "workload": "register", **more})
         parts: list[set[str]] = [set()]
-        for timed in plans.faults_of(settings, 7):
+        for timed in faults_of(settings, 7):
             match timed.fault:
                 case Quiesce():
                     parts.append(set())

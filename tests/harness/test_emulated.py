@@ -24,6 +24,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import declared_by
 from containers import node_image
 from foreign_image import Tiny
 from msgspec.structs import replace
@@ -32,13 +33,13 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.build import build_world, run_settings
+from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.outcome import Progress, Recorded
-from sunder.harness.core.plan import plan
-from sunder.harness.core.session import record
+from sunder.harness.core.session import open_session
 from sunder.harness.report.recording import Recording
 from sunder.harness.reproduce import regression
 from sunder.harness.reproduce.reseeding import branch
@@ -137,15 +138,16 @@ def test_all_futures_begin_with_the_same_requests(monkeypatch: pytest.MonkeyPatc
     )
 
 
-def test_the_settings_of_the_run_decide_what_is_judged(tmp_path: Path) -> None:
+def test_the_settings_of_the_run_decide_what_is_judged() -> None:
+    """The machine starts the nodes with only some settings, and gets the others when the nodes run."""
     settings = configuration.resolve(
         {"workload": "register", "nemesis": "wipe", "unrestricted": True, "time": "1s", "seed": 1}
     )
     restricted = replace(settings, unrestricted=False)
-    system = DATABASES[restricted.system](restricted)
-    started = system, build_world(restricted, 1, None, system=system)
-    recorded = record(plan(settings), runner.live, tmp_path, None, started=started)
-    assert "lost_writes" in system.build_guarantees()
+    cluster = Cluster.open(build_test(restricted))
+    cluster.database.test = build_test(settings)
+    recorded = open_session(cluster).record(runner.run_phases)
+    assert "lost_writes" in declared_by(restricted)
     assert "lost_writes" not in journal.read_journal(recorded.journal).header.guarantees
 
 
@@ -286,7 +288,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
             name: getattr(schedule, name)
             for name in ("world", "system", "workload", "nodes", "seed", "config")
         }
-        journal = MemoryJournal(Header(**same, guarantees=DATABASES["etcd"](settings).build_guarantees()))
+        journal = MemoryJournal(Header(**same, guarantees=declared_by(settings)))
         recorder = Recorder(journal, count(0, 1_000_000).__next__)
         for op in schedules.load_schedule(request.schedule).ops:
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, cast
+from collections.abc import Awaitable, Callable
+from typing import Any, ClassVar
 
 import pytest
+from building import open_cluster
 from virtual_world import VirtualWorld
 
-from sunder.harness.common.draws import Draws
+import sunder
 from sunder.harness.core.phases.final_reads import read_final_state
 from sunder.harness.core.phases.recovery import recover
-from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.core.session import open_session
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
-from sunder.history.journal import MemoryJournal, read_journal
-from sunder.history.op import Header, Op
-from sunder.history.recorder import Recorder
-from sunder.workloads import WORKLOADS
-from sunder.workloads.workload import Options
+from sunder.history.journal import read_journal
+from sunder.nemeses.schedule import Schedule
 
 SECOND = 1_000_000_000
 
@@ -44,65 +42,51 @@ class UnsteadyWorld(SlowWorld):
         return {"n2": "no answer"} if self.now_ns() > 2 * SECOND else {}
 
 
-class Reader:
-    """A client whose node n2 refuses the first read of each key."""
+class Client(sunder.Client):
+    """Calls `answer` with its node and the key for each read."""
 
-    refused: set[str]
+    timeout_seconds = 0
+    answer: ClassVar[Callable[[str, str], Awaitable[None]]]
 
-    def __init__(self, node: str) -> None:
-        self._node = node
+    async def open(self, node: sunder.Node) -> None:
+        self.node = node.name
 
-    def prepare(self, op: Op) -> Op:
-        return op
+    async def read(self, key: str) -> None:
+        await type(self).answer(self.node, key)
 
-    async def invoke(self, op: Op, _recorder: Recorder) -> Op:
-        if self._node == "n2" and op.key not in self.refused:
-            self.refused.add(str(op.key))
-            return op.completed("fail", error="not now")
-        return op.completed("ok", 1)
+    async def cas(self, key: str, old: Any, new: Any) -> None: ...
 
-    def close(self) -> None: ...
+
+class Toy(sunder.Database):
+    client = Client
+    last_read_seconds = 10
+
+    async def formed(self, cluster: sunder.Cluster) -> bool:
+        return True
 
 
 def session(
-    world: VirtualWorld, *, asks_every_node: bool = True, guarantees: dict[str, Any] | None = None
+    world: VirtualWorld,
+    database: type[Toy] = Toy,
+    keys: Any = "xy",
+    answer: Any = None,
+    workload: str = "register",
 ) -> Any:
-    async def recovered() -> bool:
-        return True
+    """Returns a run of these keys. By default, n2 refuses the first read of each key."""
+    refused = set[str]()
 
-    def client(_process: str, node: str, *_options: Options) -> Reader:
-        return Reader(node)
+    async def refuse_once(node: str, key: str) -> None:
+        if node == "n2" and key not in refused:
+            refused.add(key)
+            raise sunder.Definite("not now")
 
-    journal = MemoryJournal(
-        Header(system="toy", workload="register", nodes=world.nodes, guarantees=guarantees or {})
-    )
-    recorder = Recorder(journal, world.now_ns)
-    Reader.refused = set()
-    return SimpleNamespace(
-        world=world,
-        recorder=recorder,
-        journal=journal,
-        inspector=Inspector({}, cast("Any", world), recorder),
-        progress=None,
-        client=client,
-        nemesis=SimpleNamespace(record_state=recovered),
-        system=SimpleNamespace(
-            expected_exits=(),
-            recovered=recovered,
-            converges=False,
-            asks_every_node=asks_every_node,
-            compares_replicas=False,
-            last_read_seconds=10,
-            repairs_after_reads=False,
-            exchange_interval_seconds=None,
-        ),
-        test=SimpleNamespace(
-            recovery_ns=5 * SECOND,
-            schedule=SimpleNamespace(keys=("x", "y")),
-            workload=SimpleNamespace(final_f="read"),
-            settings=SimpleNamespace(world="docker"),
-        ),
-    )
+    Client.answer = answer or refuse_once
+    schedule = Schedule(keys=tuple(keys)) if keys else None
+    return open_session(open_cluster(database(), world, workload, schedule=schedule, recovery_time_seconds=5))
+
+
+class Uncompared(Toy):
+    read_every_node = False
 
 
 def recorded(session: Any) -> History:
@@ -118,7 +102,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
     back_s: float, reason: str, waited_s: float, away: int
 ) -> None:
     world = SlowWorld(back_s, reason)
-    run = session(world)
+    run = session(world, Uncompared)
     world.run(recover(run))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
     assert [look.value for look in recorded(run).observed("absent")] == [{"n2": reason}] * away
@@ -129,11 +113,11 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
         async def absent(self) -> dict[str, str]:
             return dict.fromkeys(self.nodes, EXITED)
 
-    async def never() -> bool:
-        return False
+    class Unformed(Uncompared):
+        async def formed(self, cluster: sunder.Cluster) -> bool:
+            return False
 
-    run = session(Crashed(0))
-    run.system.recovered = never
+    run = session(Crashed(0), Unformed)
     run.world.run(recover(run))
     assert run.world.now_ns() < 5 * SECOND
     assert [look.value for look in recorded(run).observed("absent")] == [
@@ -142,9 +126,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
 
 
 def test_the_recovery_uses_the_new_key_only_once() -> None:
-    run = session(UnsteadyWorld(0))
-    run.test.schedule, run.draw = None, Draws(0)
-    run.test.workload, run.test.load = WORKLOADS["set"], Options()
+    run = session(UnsteadyWorld(0), Uncompared, keys=(), workload="set")
     run.world.run(recover(run))
     added = [o.invoke.value for o in recorded(run).client if o.f == "add"]
     assert added
@@ -153,20 +135,13 @@ def test_the_recovery_uses_the_new_key_only_once() -> None:
 
 def test_a_node_that_answers_no_read_does_not_delay_the_end_for_each_key() -> None:
     world = SlowWorld(0)
-    run = session(world)
 
-    class Silent(Reader):
-        async def invoke(self, op: Op, _recorder: Recorder) -> Op:
-            if op.node != "n2":
-                return op.completed("ok", 1)
+    async def silent(node: str, _key: str) -> None:
+        if node == "n2":
             await world.sleep(5 * SECOND)
-            return op.completed("info", error="no answer")
+            raise sunder.Indefinite("no answer")
 
-    def client(_process: str, node: str) -> Reader:
-        return Silent(node)
-
-    run.client = client
-    run.test.schedule.keys = tuple(map(str, range(100)))
+    run = session(world, keys=[*map(str, range(100))], answer=silent)
     world.run(read_final_state(run, ""))
     assert world.now_ns() <= 30 * SECOND
     assert {o.key for o in recorded(run).client if o.type == "ok"} == {*run.test.schedule.keys}
@@ -183,7 +158,7 @@ def test_every_key_is_read_through_every_node_that_clients_use() -> None:
 
 
 def test_replicas_that_clients_never_use_are_not_read() -> None:
-    run = session(SlowWorld(0), asks_every_node=False)
+    run = session(SlowWorld(0), Uncompared)
     run.world.run(read_final_state(run, ""))
     assert len(recorded(run).client) == 2
 
@@ -191,14 +166,7 @@ def test_replicas_that_clients_never_use_are_not_read() -> None:
 def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:
     world = VirtualWorld()
 
-    class Slow(Reader):
-        async def invoke(self, op: Op, _recorder: Recorder) -> Op:
-            await world.sleep(SECOND)
-            return op.completed("ok", 1)
-
-    run = session(world)
-    run.client = lambda _process, node, *_options: Slow(node)
-    run.test.schedule.keys = tuple(f"k{i}" for i in range(80))
+    run = session(world, keys=[f"k{i}" for i in range(80)], answer=lambda _node, _key: world.sleep(SECOND))
     world.run(read_final_state(run, ""))
     read = [(o.node, o.key) for o in recorded(run).client if o.type == "ok"]
     assert len(read) == len({*read}) == 240

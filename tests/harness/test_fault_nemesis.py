@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import pytest
+from building import open_cluster
 from scenes import scene
 from sim_toy import in_simulator, world
 
-from sunder.harness.core.nemesis import Budget, FaultNemesis
+import sunder
+from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.targets import Targets
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.generator import draws
@@ -35,7 +37,24 @@ from sunder.nemeses.target import LAST, LEADER, nodes_in
 K = "primaries of k"
 
 
-async def done(nemesis: FaultNemesis, fault: Action) -> tuple[Op, Op]:
+class Toy(sunder.Database):
+    """Keeps two copies of each key. `answers` says in turn whether all replicas agree."""
+
+    client = sunder.Client
+    converges = True
+    answers: ClassVar = [False, True]
+
+    class inspector(sunder.Inspector):
+        async def await_repairs(self, limit_ns: int) -> dict[str, object]:
+            return {"ranges": [] if Toy.answers.pop(0) else ["0-1"]}
+
+
+def nemesis_of(w: SimWorld, **more: Any) -> Nemesis:
+    cluster, recorder = open_cluster(Toy(), w, **more), Recorder(MemoryJournal(Header()), w.now_ns)
+    return Nemesis(cluster, Toy.inspector(cluster, recorder), recorder, draws(0), (), ())
+
+
+async def done(nemesis: Nemesis, fault: Action) -> tuple[Op, Op]:
     """Injects a fault. Returns its invocation and its completion."""
     asked = nemesis.prepare(Op(NEMESIS, "invoke", "strike", None, fault))
     return asked, await nemesis.invoke(asked)
@@ -43,13 +62,13 @@ async def done(nemesis: FaultNemesis, fault: Action) -> tuple[Op, Op]:
 
 @scene(in_simulator)
 async def test_a_fault_aimed_at_a_key_is_recorded_with_its_nodes_and_healed_there(w: SimWorld) -> None:
-    targets = Targets(w, draws(0))
-    targets.homes = {K: ("n1", "n3")}
-    nemesis = FaultNemesis(w, targets)
+    nemesis = nemesis_of(w)
+    targets = nemesis.targets
+    targets.replicas = {K: ("n1", "n3")}
     asked, hit = await done(nemesis, Kill((K,)))
     assert (asked.f, asked.value.nodes, asked.meta["family"]) == ("kill", ("n1", "n3"), "kill")
     assert hit.value.verified
-    targets.homes[K] = ("n2",)  # the home replicas change before the heal
+    targets.replicas[K] = ("n2",)  # the home replicas change before the heal
     asked, healed = await done(nemesis, Restart((K,)))
     assert (asked.f, asked.value.nodes) == ("restart", ("n1", "n3"))
     assert healed.value.verified
@@ -59,13 +78,13 @@ async def test_a_fault_aimed_at_a_key_is_recorded_with_its_nodes_and_healed_ther
 
 @scene(in_simulator)
 async def test_overlapping_faults_aimed_at_one_key_heal_their_own_nodes(w: SimWorld) -> None:
-    targets = Targets(w, draws(0))
-    targets.homes = {K: ("n1",)}
-    nemesis = FaultNemesis(w, targets)
+    nemesis = nemesis_of(w)
+    targets = nemesis.targets
+    targets.replicas = {K: ("n1",)}
     await done(nemesis, Kill((K,)))
-    targets.homes[K] = ("n2",)
+    targets.replicas[K] = ("n2",)
     await done(nemesis, Kill((K,)))
-    del targets.homes[K]
+    del targets.replicas[K]
     await done(nemesis, Kill((K,)))  # the home replicas of K are unknown
     healed = [(await done(nemesis, Restart((K,))))[0] for _ in range(3)]
     assert [getattr(op.value, "nodes", None) for op in healed] == [("n1",), ("n2",), (K,)]
@@ -73,10 +92,10 @@ async def test_overlapping_faults_aimed_at_one_key_heal_their_own_nodes(w: SimWo
 
 @scene(in_simulator)
 async def test_a_fault_aimed_at_an_unknown_key_is_refused(w: SimWorld) -> None:
-    asked, missed = await done(FaultNemesis(w, Targets(w, draws(0))), Kill((K,)))
+    asked, missed = await done(nemesis_of(w), Kill((K,)))
     assert asked.meta == {"family": "kill"}, "it counts as a kill that did not bite"
     assert missed.type == "fail"
-    over, _ = await done(FaultNemesis(w, Targets(w, draws(0))), Restart((K,)))
+    over, _ = await done(nemesis_of(w), Restart((K,)))
     assert over.meta == {"family": "kill", "heal": True}
     assert missed.error == "no node has reported the primaries of k yet"
     assert (await w.inject(Kill(("n1",)))).verified  # verified only if n1 was still running
@@ -100,7 +119,7 @@ def test_a_fault_aimed_at_the_leader_is_recorded_with_its_node(
     leader: str, fault: Disruption, hit: Action, aim: str
 ) -> None:
     w = world()
-    targets = Targets(w, draws(1), single={LEADER: lambda: leader, LAST: lambda: "n1"})
+    targets = Targets(w, draws(1), cast("Any", None), single={LEADER: lambda: leader, LAST: lambda: "n1"})
     found, said = targets.resolve(fault)
     if isinstance(found, Pause):
         found = Pause(tuple(sorted(found.nodes)))
@@ -111,7 +130,7 @@ def test_a_fault_aimed_at_the_leader_is_recorded_with_its_node(
 def test_an_isolated_leader_is_healed_after_another_was_elected() -> None:
     w = world()
     leaders = ["n2", "n1"]
-    targets = Targets(w, draws(1), single={LEADER: lambda: leaders.pop(0)})
+    targets = Targets(w, draws(1), cast("Any", None), single={LEADER: lambda: leaders.pop(0)})
     cut = Partition("isolate", shaped("isolate", w.nodes, ("leader",)))
     found, _ = targets.resolve(cut)
     assert isinstance(found, Partition)
@@ -121,25 +140,9 @@ def test_an_isolated_leader_is_healed_after_another_was_elected() -> None:
     assert targets.resolve(Restart(("leader",)))[0] == Restart(("n1",))
 
 
-class Replicas:
-    """Answers in turn whether all replicas agree."""
-
-    def __init__(self, *agree: bool) -> None:
-        self.answers = list(agree)
-
-    async def outstanding(self, _limit_ns: int) -> dict[str, object]:
-        return {"ranges": [] if self.answers.pop(0) else ["0-1"]}
-
-
 @scene(in_simulator)
 async def test_destructive_faults_beyond_the_budget_wait_until_all_replicas_agree(w: SimWorld) -> None:
-    nemesis = FaultNemesis(
-        w,
-        Targets(w, draws(0)),
-        recorder=Recorder(MemoryJournal(Header()), w.now_ns),
-        budget=Budget(1),
-        inspector=cast("Any", Replicas(False, True)),
-    )
+    nemesis = nemesis_of(w)
     ended: dict[str, str] = {}
     faults: tuple[tuple[str, Action], ...] = (
         ("first", Wipe(("n1",))),
@@ -166,6 +169,6 @@ async def test_destructive_faults_beyond_the_budget_wait_until_all_replicas_agre
 
 @scene(in_simulator)
 async def test_without_a_limit_nothing_is_refused(w: SimWorld) -> None:
-    nemesis = FaultNemesis(w, Targets(w, draws(0)))
+    nemesis = nemesis_of(w, unrestricted=True)
     for node in w.nodes:
         assert (await done(nemesis, Wipe((node,))))[1].type == "ok"

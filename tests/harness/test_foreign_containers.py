@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from building import build_world
 from commands import printed
 from containers import node_image
 from docker_nodes import ROOT, docker_engine
@@ -21,7 +22,6 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.config.build import build_world
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
@@ -52,7 +52,7 @@ def play(
     system: type[sunder.Database] = Tiny,
 ) -> None:
     monkeypatch.setitem(DATABASES, "tiny", system)
-    world = build_world(resolve({"system": "tiny", "nodes": 3, "nemesis": nemesis, "seed": 1}), 1, None)
+    world = build_world(resolve({"system": "tiny", "nodes": 3, "nemesis": nemesis, "seed": 1}))
     assert isinstance(world, NodesWorld)
 
     async def main() -> None:
@@ -179,7 +179,7 @@ def test_a_fault_that_cannot_reach_the_files_says_what_to_do(
         data = ""
 
     monkeypatch.setitem(DATABASES, "bare", Bare)
-    world = build_world(resolve({"system": "bare", "nemesis": family}), 1, None)
+    world = build_world(resolve({"system": "bare", "nemesis": family}))
     assert remedy in world.support(family).remedy
 
 
@@ -237,7 +237,7 @@ def test_a_run_does_not_change_the_files_of_a_project(
     )
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
     chosen = {"system": "tiny", "compose": str(tmp_path / "compose.yaml"), "nemesis": "none", "seed": 1}
-    world = build_world(resolve(chosen), 1, None)
+    world = build_world(resolve(chosen))
     assert isinstance(world, NodesWorld)
 
     async def main() -> None:
@@ -263,7 +263,7 @@ def test_a_service_gets_the_address_in_its_compose_file(
     fixed = f"{{image: {IMAGE}, networks: {{back: {{ipv4_address: {wanted}}}}}}}"
     file.write_text(f"services: {{a: {fixed}, b: {{image: {IMAGE}, networks: [back]}}}}")
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
-    world = build_world(resolve({"system": "tiny", "compose": str(file), "nemesis": "none"}), 1, None)
+    world = build_world(resolve({"system": "tiny", "compose": str(file), "nemesis": "none"}))
     assert isinstance(world, NodesWorld)
     world.run(world.start())
     assert world.node("a").address == wanted
@@ -396,7 +396,7 @@ def test_running_containers_are_healed_after_the_harness_was_killed(
 def test_running_containers_continue_after_a_run(running: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
     said = {"system": "tiny", "containers": ",".join(running), "nemesis": "partition,kill,pause", "seed": 1}
-    world = build_world(resolve(said), 1, None)
+    world = build_world(resolve(said))
     assert isinstance(world, NodesWorld)
     first, second, third = running
 

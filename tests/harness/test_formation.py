@@ -4,32 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
 import pytest
+from building import open_cluster
 from commands import printed
 from containers import node_image
+from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.harness.common import exits
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.registry import database_of
 from sunder.harness.core.cluster import formation
-from sunder.harness.core.database import system_of
-from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.history.history import History
 from sunder.history.op import PROBE, Header, Op
 
 NODES = ("n1", "n2", "n3")
-
-
-class Machine:
-    """A node without a process."""
-
-    address, endpoint = "10.0.0.1", ("127.0.0.1", 7)
-
-    async def software(self, packages: tuple[str, ...]) -> dict[str, str]:
-        return {}
 
 
 class ReadOnly(Exception):
@@ -76,12 +67,12 @@ class Client(sunder.Client):
 def formed(n3: Any, monkeypatch: pytest.MonkeyPatch, workload: str = "register") -> Formed:
     monkeypatch.setattr(Client, "n3", n3)
     monkeypatch.setattr(formation, "REFUSAL_S", 0)
-    kind = system_of(Client)
+    kind = database_of(Client)
     kind.formation_seconds = 0.15
-    system = kind(Settings(workload=workload))
-    asyncio.run(system.begin({name: cast("RunningNode", Machine()) for name in NODES}))
-    assert system.formation is not None
-    return system.formation
+    cluster = open_cluster(kind(), VirtualWorld(), workload)
+    asyncio.run(cluster.begin())
+    assert cluster.formation.first is not None
+    return cluster.formation.first
 
 
 @pytest.mark.parametrize("workload", ["register", "set", "counter", "watch", "append", "wr", "lock"])

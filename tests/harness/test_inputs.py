@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import faults_of
 from commands import printed, refused
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core import runner
-from sunder.harness.core.plan import faults_of
 from sunder.harness.reproduce import inputs
 from sunder.nemeses.fault import FAMILY_OF, Disruption
 

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Awaitable, Callable
-from math import inf
-from types import SimpleNamespace
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
+from building import StandIn, open_cluster
 from generators import count
 from virtual_world import VirtualWorld
 
-from sunder.harness.common.draws import Draws
+import sunder
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.nemesis import FaultNemesis
+from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.phases.load import Load
-from sunder.harness.core.targets import Targets
+from sunder.harness.core.session import open_session
 from sunder.harness.core.world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
@@ -57,6 +56,10 @@ from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, encode_schedu
 Behaviour = Callable[["Scene", Op, Recorder], Awaitable[Any]]
 
 
+class Unwatched(StandIn):
+    simulated = True
+
+
 class Scene:
     """A world and a journal for one test. All clients behave in the same way. `log` records which clients were opened
     and closed."""
@@ -68,13 +71,28 @@ class Scene:
         concurrency: int = 2,
         injected: Callable[[Action], Evidence] | None = None,
         world: VirtualWorld | None = None,
+        planned: Sequence[TimedFault] = (),
+        change: Callable[[Any], Awaitable[Evidence]] | None = None,
     ) -> None:
         self.world = world or VirtualWorld(injected=injected)
         self.journal = MemoryJournal(Header(config={"concurrency": concurrency}))
         self.recorder = Recorder(self.journal, self.world.now_ns)
         self.behave = behave
         self.concurrency = concurrency
-        self.nemesis = FaultNemesis(self.world, Targets(self.world, draws(0)))
+
+        class Toy(sunder.Database):
+            client = sunder.Client
+
+            async def change_members(self, cluster: sunder.Cluster, fault: Any) -> Evidence:
+                assert change is not None
+                return await change(fault)
+
+        # The state of the cluster is recorded only if members change, because only then do heals have to be repeated.
+        cluster = open_cluster(Toy(), self.world, unrestricted=True)
+        if change is None:
+            cluster.database.test = replace(cluster.test, lean=True, world=Unwatched(running=self.world))
+        inspector = sunder.Inspector(cluster, self.recorder)
+        self.nemesis = Nemesis(cluster, inspector, self.recorder, draws(0), planned, ())
         self.log: list[str] = []
         self.prepare: Callable[[Op], Any] = lambda op: op
 
@@ -614,10 +632,7 @@ def test_only_faults_that_take_nodes_away_wait_until_restarted_nodes_answer() ->
         TimedFault(8 * SECOND, heal, 5),
     ]
     world = Slow()
-    scene = Scene(at_once, world=world)
-    scene.nemesis.coming = lambda: planned[
-        max(i for i, each in enumerate(planned) if each.time <= scene.world.now_ns()) :
-    ]
+    scene = Scene(at_once, world=world, planned=planned)
     scene.run(scripted(Schedule(concurrency=2, faults=tuple(planned))))
     # The kill waits for the first node, but only until the partition should end.
     assert world.struck == [
@@ -690,8 +705,7 @@ def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause
         struck.append(fault)
         return Evidence(len(struck) > 1, "", 0, 0, {}, {} if len(struck) > 1 else {"refused": TOO_FEW})
 
-    scene = Scene(at_once, injected=lambda _: Evidence(True, "", 0, 0))
-    scene.nemesis.of_system, scene.nemesis.recorder, scene.nemesis.watches = change, scene.recorder, True
+    scene = Scene(at_once, injected=lambda _: Evidence(True, "", 0, 0), change=change)
     planned = (
         TimedFault(1, SettleRing(), 1),
         TimedFault(2, Resume(("n1",)), 2),
@@ -724,10 +738,7 @@ def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
         TimedFault(8 * SECOND, Restart(("n2",)), 4),
         TimedFault(21 * SECOND, HealPartition(), 5),
     )
-    scene = Scene(at_once, world=World())
-    scene.nemesis.of_system, scene.nemesis.recorder, scene.nemesis.watches = change, scene.recorder, True
-    scene.nemesis.repeats_changes = True
-    scene.nemesis.coming = lambda: planned[sum(name not in ("joined", "failed") for name, _ in struck) :]
+    scene = Scene(at_once, world=World(), planned=planned, change=change)
     scene.run(scripted(Schedule(concurrency=2, faults=planned)))
     # The kill waits for the new member. The change is repeated after each heal until it succeeds.
     assert struck == [
@@ -763,15 +774,7 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
         TimedFault(12 * SECOND, HealPartition(), 5),
         TimedFault(20 * SECOND, SettleRing(), 6),
     )
-    scene = Scene(at_once, world=World())
-    scene.nemesis.of_system, scene.nemesis.recorder, scene.nemesis.watches = change, scene.recorder, True
-    scene.nemesis.coming = lambda: planned[scene.recorder.depth("nemesis") and begun() - 1 :]
-
-    def begun() -> int:
-        return sum(
-            b'"invoke"' in line and b'"nemesis"' in line for line in scene.journal.bytes().splitlines()
-        )
-
+    scene = Scene(at_once, world=World(), planned=planned, change=change)
     history = scene.run(scripted(Schedule(concurrency=2, faults=planned)))
     assert struck[:4] == [("Partition", 7), ("Kill", 12), ("HealPartition", 14), ("joined", 15)]
     [refused] = [op for op in history.nemesis if op.f == "leave"]
@@ -783,30 +786,13 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     restart, cut = Restart(("n1",)), Partition("isolate", (("n1", "n3"),))
 
     first = Slow() if left_starting else VirtualWorld(injected=lambda _: Evidence(True, "", 0, 0))
-    scene = Scene(at_once, world=first)
     planned = [TimedFault(1 * SECOND, restart, 1), TimedFault(3 * SECOND, cut, 2)]
-    scene.nemesis.coming = lambda: planned if scene.world.now_ns() < 2 * SECOND else planned[1:]
+    scene = Scene(at_once, world=first, planned=planned)
     history = scene.run(scripted(Schedule(concurrency=2, faults=tuple(planned))))
     schedule = load_schedule(encode_schedule(Schedule.from_history(history)))
 
     world = Slow()
-    again = Scene(at_once, world=world)
-    session: Any = SimpleNamespace(
-        test=SimpleNamespace(
-            settings=Settings(world="docker", concurrency=2),
-            schedule=schedule,
-            faults=(),
-            recovery_ns=0,
-            seed=0,
-        ),
-        world=world,
-        client=again.open,
-        recorder=again.recorder,
-        nemesis=again.nemesis,
-        targets=Targets(world, draws(0)),
-        draw=Draws(0),
-        seeds=iter([(0, inf)]),
-        errors=[],
-    )
+    database = type("Toy", (sunder.Database,), {"client": sunder.Client})()
+    session = open_session(open_cluster(database, world, schedule=schedule, concurrency=2))
     world.run(Load(session).run())
-    assert world.struck == [(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)]
+    assert world.struck == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +23,10 @@ from waiting import wait_for
 
 import sunder
 from sunder.harness.common import exits
-from sunder.harness.config.build import build_world
+from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.worlds.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.running import NodesWorld
@@ -87,15 +89,15 @@ def runs(cluster: Cluster, name: str) -> str:
     return pod.uid if pod and pod.id else ""
 
 
-def made(monkeypatch: pytest.MonkeyPatch, **more: str) -> tuple[NodesWorld, Tiny]:
+def made(monkeypatch: pytest.MonkeyPatch, **more: str) -> tuple[NodesWorld, sunder.Cluster]:
     class Pods(Tiny):
         image = ""
 
     monkeypatch.setitem(DATABASES, "tiny", Pods)
     given = {"system": "tiny", "kubernetes": NAME, "context": CONTEXT, "nemesis": "kill,pause,clock"}
     settings = resolve({**given, **more})
-    system = Pods(settings)
-    world = build_world(settings, 1, None, system)
+    system = sunder.Cluster.open(build_test(settings))
+    world = system.world
     assert isinstance(world, NodesWorld)
     assert world.nodes == NODES
     return world, system
@@ -164,7 +166,7 @@ def test_faults_that_only_kubernetes_has_take_effect(
         await world.start()
         # Clients reach the service at another port than the pods have.
         assert ask(world, NODES[0], "t")
-        inject = system.injector(world)
+        inject = partial(inject_custom, cluster=system)
         for name in ("block-api", "block-dns", "hang-volume", "cut-machine", "drain-machine"):
             evidence = await inject(Custom(NODES[:1], name))
             assert evidence.verified, (name, evidence)

@@ -5,18 +5,18 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
 import pytest
+from building import open_cluster, problems_of
+from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.registry import database_of
 from sunder.harness.core.cluster import cluster as clusters
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.database import system_of
-from sunder.harness.worlds.nodes.node import RunningNode
-from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.harness.worlds.nodes.programs import Programs
 from sunder.workloads.connection import Definite, Indefinite
 
 
@@ -46,22 +46,18 @@ class Misspelt(Replicated):
         return self.role  # type: ignore[attr-defined]
 
 
-class Machine:
-    """A fake node with only the methods that the cluster needs."""
+async def begin(client: type[sunder.Client], workload: str = "register", **options: Any) -> clusters.Cluster:
+    """Returns a cluster of three nodes that looks for its leader. It does not wait for one, and writes nothing."""
 
-    endpoint = ("127.0.0.1", 7)
+    class Eager(sunder.Database):
+        read_every_node = False
 
-    def __init__(self, address: str) -> None:
-        self.address = address
+        def formed(self, cluster: sunder.Cluster) -> bool:
+            return True
 
-    async def state(self) -> str:
-        return "running"
-
-    async def software(self, packages: tuple[str, ...]) -> dict[str, str]:
-        return {"replicated": "1.0"}
-
-
-RUNNING = {f"n{i}": cast("RunningNode", Machine(f"10.0.0.{i}")) for i in (1, 2, 3)}
+    cluster = open_cluster(type("Toy", (Eager,), {"client": client})(**options), VirtualWorld(), workload)
+    await cluster.begin()
+    return cluster
 
 
 class Slow(Replicated):
@@ -75,7 +71,7 @@ class Slow(Replicated):
 def test_the_connections_that_look_for_the_leader_are_closed_at_the_end() -> None:
     async def main() -> None:
         Replicated.says.update(n1=True, n2=False, n3=False)
-        cluster = clusters.Cluster(RUNNING, Slow)
+        cluster = await begin(Slow)
         while cluster.leader is None:
             await asyncio.sleep(0.01)
 
@@ -104,7 +100,7 @@ def play(
             await asyncio.sleep(0)
 
     async def main() -> None:
-        await scene(clusters.Cluster(RUNNING, Replicated), say)
+        await scene(await begin(Replicated), say)
 
     asyncio.run(main())
 
@@ -154,7 +150,7 @@ def test_administrative_requests_avoid_a_frozen_node_before_its_time_limit(
 
     async def main() -> None:
         Replicated.says.update(n1=True, n2="n1", n3="n1")
-        cluster = clusters.Cluster(RUNNING, Frozen)
+        cluster = await begin(Frozen)
         while cluster.leader is None:
             await asyncio.sleep(0.01)
         Replicated.says["n1"] = "frozen"
@@ -244,14 +240,10 @@ def test_users_choose_how_many_clients_follow_the_leader(
 ) -> None:
     async def scene(_: clusters.Cluster, say: Any) -> None:
         await say(n1=True, n2=False, n3=False)
-        system = system_of(Replicated)(Settings(workload="register", options=(("follow_leader", share),)))
-        await system.begin(RUNNING)
+        cluster = await begin(Replicated, follow_leader=share)
         # Client 4 continues as client 14 after an operation without an answer.
-        transports = [
-            NodeTransport(lambda: ("", 1), client)
-            for client in ("0", "1", "2", "14", "5", "reader", "reader-n2")
-        ]
-        connections = [system.connection(transport, "n2") for transport in transports]
+        processes = ("0", "1", "2", "14", "5", "reader", "reader-n2")
+        connections = [cluster.open_connection("register", "n2", process) for process in processes]
         assert "".join(each.node[1] for each in connections) == nodes
 
     play(scene, monkeypatch)
@@ -267,22 +259,20 @@ def test_a_client_keeps_its_number_when_it_connects_again(monkeypatch: pytest.Mo
 
     async def scene(_: clusters.Cluster, say: Any) -> None:
         await say(n1=True, n2=False, n3=False)
-        system = system_of(Named)(Settings(workload="register"))
-        await system.begin(RUNNING)
+        cluster = await begin(Named)
         numbers.clear()
         # Client 4 continues as client 14 after an operation without an answer.
         for client in ("4", "14", "reader-n2", "reader-n3"):
-            connection = system.connection(NodeTransport(lambda: ("", 1), client), "n2")
+            connection = cluster.open_connection("register", "n2", client)
             with pytest.raises(Indefinite):
                 await connection.perform("put", "k", 1)
             await connection.perform("get", "k", None)
         assert numbers[:4] == [4] * 4
         assert len({*numbers[4:]}) == 2 and min(numbers[4:]) >= 10
-        both = system_of(Named)(Settings(workload="register,set"))
-        await both.begin(RUNNING)
+        both = await begin(Named, "register,set")
         numbers.clear()
         for workload in ("register", "set"):
-            connection = both.only(workload).connection(NodeTransport(lambda: ("", 1), "4"), "n2")
+            connection = both.open_connection(workload, "n2", "4")
             await connection.perform("get", "k", None)
         assert len({*numbers}) == 2
 
@@ -295,28 +285,28 @@ def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> Non
         packages = ("pair",)
         standbys_serve = False
 
-    async def problem(system: sunder.Database, node: str) -> str:
+    async def problem(system: sunder.Cluster, node: str) -> str:
         with socket.create_server(("127.0.0.1", 0)) as server:
             port = server.getsockname()[1]
-        ready = system.program(node, dict.fromkeys(RUNNING, "127.0.0.1")).ready
+        ready = Programs(system, sunder.Docker(), system.database).build(node, {node: "127.0.0.1"}).ready
         return await ready("127.0.0.1", port)
 
     async def scene(_: clusters.Cluster, say: Any) -> None:
-        system = Pair(Settings(workload="register"))
+        system = open_cluster(Pair(), VirtualWorld())
         assert not await problem(system, "n1")
         await say(n1=True)
-        await system.begin(RUNNING)
+        await system.begin()
         assert not await problem(system, "n2")
         assert "does not accept" in await problem(system, "n1")
         await say()
-        while system.leader_now:
+        while system.leader_name:
             await asyncio.sleep(0.01)
         assert "does not accept" in await problem(system, "n2")
 
     play(scene, monkeypatch)
-    assert not any("standbys" in each for each in Pair(Settings(workload="register")).problems())
+    assert not any("standbys" in each for each in problems_of(Pair()))
     Pair.client = sunder.Client
-    assert any("standbys" in each for each in Pair(Settings(workload="register")).problems())
+    assert any("standbys" in each for each in problems_of(Pair()))
 
 
 def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -337,7 +327,7 @@ def test_a_test_begins_when_a_node_answers_a_read(monkeypatch: pytest.MonkeyPatc
         def write(self, key: str, value: int) -> None: ...
 
     async def scene(_: clusters.Cluster, say: Any) -> None:
-        await system_of(Electing)(Settings(workload="register")).begin(RUNNING)
+        await open_cluster(database_of(Electing)(), VirtualWorld()).begin()
 
     play(scene, monkeypatch)
     assert asked == ["n1", "n2", "n3", "n1", "n2"]
@@ -366,6 +356,6 @@ def test_a_mistake_in_the_method_leader_is_reported_at_once(
     async def scene(_: clusters.Cluster, say: Any) -> None:
         Replicated.says["n1"] = said
         with pytest.raises(UsageError, match=problem):
-            await system_of(kind)(Settings(workload="register")).begin(RUNNING)
+            await open_cluster(database_of(kind)(), VirtualWorld()).begin()
 
     play(scene, monkeypatch)

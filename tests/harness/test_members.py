@@ -5,24 +5,23 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
+from building import open_cluster, program_of
+from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster import cluster as clusters
 from sunder.harness.core.cluster import members
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.cluster.members import Members
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
-from sunder.nemeses.fault import Join, Leave, Replace, SettleRing
+from sunder.nemeses.fault import Evidence, Join, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW
 
 
@@ -30,13 +29,11 @@ class Running:
     """A node whose program does nothing."""
 
     address, endpoint = "10.0.0.1", ("10.0.0.1", 80)
-    program = SimpleNamespace(start="", directory="/data", port=80)
 
     def __init__(self, name: str = "") -> None:
         self.name = name
         self.done: list[str] = []
-        self.remote = SimpleNamespace(check_output=self.noted("wipe"))
-        self.signal, self.change, self.launch = map(self.noted, ("kill", "change", "launch"))
+        self.wipe, self.prepare_to_join, self.launch = map(self.noted, ("wipe", "change", "launch"))
 
     def noted(self, what: str) -> Any:
         async def note(*_: Any) -> None:
@@ -54,12 +51,15 @@ class Running:
         return ""
 
 
-async def ignore(_fault: Any, _until_ns: int = 0) -> None: ...
+def cluster_of(database: sunder.Database, nodes: dict[str, Any]) -> Cluster:
+    """Returns a cluster of these nodes, in a world that ignores faults."""
+    return open_cluster(database, VirtualWorld(tuple(nodes), lambda _: Evidence(True, "", 0, 0), nodes))
 
 
-class Database:
+class Database(sunder.Database):
     """A database that lists its members, and can forget to copy data to a new one."""
 
+    client = sunder.Client
     restart_seconds = 1.0
 
     def __init__(self) -> None:
@@ -80,9 +80,6 @@ class Database:
     def members(self, _: Cluster) -> set[str]:
         return self.listed
 
-    def program_to_join(self, *_: Any) -> Any:
-        return Running.program
-
 
 Inject = Callable[[Any], Awaitable[bool]]
 
@@ -96,8 +93,7 @@ def test_changes_wait_for_a_majority(state: str) -> None:
 
     async def main() -> None:
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2", "n3")}
-        world: Any = SimpleNamespace(nodes=tuple(nodes), now_ns=time.monotonic_ns, inject=ignore)
-        changed = Members(Cluster(nodes, sunder.Client, system=Database()), world)
+        changed = cluster_of(Database(), nodes).membership
         nodes["n3"].state = answer
         assert not (await changed.inject(Replace("n1", "n1"))).verified, "only n2 would run"
         assert (await changed.inject(SettleRing())).verified, "there is nothing to change"
@@ -128,9 +124,9 @@ def play(scene: Callable[[Database, Inject], Awaitable[None]], database: Any = N
     nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
 
     async def main() -> None:
-        changing: Any = database or Database()
-        world: Any = SimpleNamespace(nodes=("n1", "n2"), now_ns=time.monotonic_ns, inject=ignore)
-        changed = Members(Cluster(nodes, sunder.Client, system=changing), world)
+        cluster = cluster_of(database or Database(), nodes)
+        changing: Any = cluster.database
+        changed = cluster.membership
 
         async def inject(fault: Any) -> bool:
             return (await changed.inject(fault)).verified
@@ -165,15 +161,15 @@ def test_a_change_that_failed_is_completed_later() -> None:
         assert await inject(SettleRing())
         assert (database.listed, database.copied) == ({"n1", "n2"}, {"n2"})
 
-    assert play(scene).done == ["kill", "wipe", "change", "launch"]
+    assert play(scene).done == ["wipe", "change", "launch"]
 
 
 def test_a_run_can_be_judged_after_a_change_failed() -> None:
     async def main() -> None:
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
-        world: Any = SimpleNamespace(nodes=tuple(nodes), now_ns=time.monotonic_ns, inject=ignore)
-        database = Database()
-        changed = Members(Cluster(nodes, sunder.Client, system=database), world)
+        cluster = cluster_of(Database(), nodes)
+        database: Any = cluster.database
+        changed = cluster.membership
         assert (await changed.inject(Leave("n2"))).verified
         database.refuses = True
         events = [
@@ -197,7 +193,7 @@ def test_a_node_that_could_not_leave_leaves_before_it_joins() -> None:
         database.refuses = False
         assert await inject(Join("n2"))
 
-    assert play(scene).done == ["kill", "wipe", "change", "launch"]
+    assert play(scene).done == ["wipe", "change", "launch"]
 
 
 def test_another_node_confirms_that_a_node_has_joined() -> None:
@@ -219,6 +215,7 @@ def test_another_node_confirms_that_a_node_has_joined() -> None:
 class Following(sunder.Database):
     """A database whose nodes join the first node that they know."""
 
+    client = sunder.Client
     port = 80
 
     def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str:
@@ -232,16 +229,15 @@ class Following(sunder.Database):
 def test_the_first_node_can_join_the_others() -> None:
     commands: list[Any] = []
 
-    async def change(changed: Any) -> None:
-        commands.append(changed.command)
+    async def change(addresses: dict[str, str], number: int) -> None:
+        joining = program_of(Following(), "n1", {"n1": "10.0.0.1"}).joining
+        assert joining is not None
+        commands.append(joining(addresses, number).command)
 
     async def main() -> None:
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
-        nodes["n1"].change = change
-        world: Any = SimpleNamespace(nodes=("n1", "n2"), now_ns=time.monotonic_ns, inject=ignore)
-        system = Following(Settings())
-        system._cluster = Cluster(nodes, sunder.Client, system=system)  # pyright: ignore[reportPrivateUsage]
-        inject = system.injector(world)
+        nodes["n1"].prepare_to_join = change
+        inject = cluster_of(Following(), nodes).membership.inject
         assert (await inject(Leave("n1"))).verified
         assert (await inject(Join("n1"))).verified
 
@@ -273,7 +269,7 @@ def test_changes_are_sent_to_a_member_that_serves_clients(
 
     async def main() -> None:
         nodes: dict[str, Any] = {name: Running(name) for name in ("n1", "n2")}
-        cluster = Cluster(nodes, sunder.Client)
+        cluster = cluster_of(Database(), nodes)
         nodes["n1"].unready = starting
         assert await cluster.change(lambda each: each.members[0].name) == "n2"
         del nodes["n1"].unready
@@ -292,7 +288,7 @@ def test_a_change_waits_until_an_earlier_one_has_ended() -> None:
         done.append(f"end {backup}")
 
     async def main() -> None:
-        cluster = Cluster({}, sunder.Client)
+        cluster = cluster_of(Database(), {"n1": Running("n1")})
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
                 await cluster.change(restore, "first")

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from building import declared_by
 
 import sunder
 from sunder.checkers.verdict import Valid
@@ -60,7 +61,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
 
     async def operate() -> None:
         connection = DriverConnection(sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1))
-        client = WORKLOADS[name].client(connection, 0, Options())
+        client = WORKLOADS[name].invoker(connection, 0, Options())
         for i in range(40):
             asked = client.prepare(
                 Op(0, "invoke", "push", "k0", i) if i % 3 else Op(0, "invoke", "pop", "k0")
@@ -68,7 +69,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
             events.extend([asked, await client.invoke(asked, recorder)])
 
     asyncio.run(operate())
-    history = History(Header(workload=name, guarantees=chosen(settings).build_guarantees()), events)
+    history = History(Header(workload=name, guarantees=declared_by(settings)), events)
     assert next(v.valid for v in judge(history).checks if v.checker == "linearizability") is verdict
 
 
@@ -132,7 +133,9 @@ def test_try_performs_some_operations_of_each_workload(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload=workload
     )
     with pytest.raises(smoke_test.Wrong, match=problem) if problem else nullcontext():
-        asyncio.run(smoke_test.perform(connection, settings, DATABASES[system](settings).build_guarantees()))
+        asyncio.run(
+            smoke_test.perform(connection, WORKLOADS[workload], Options(keys=1), declared_by(settings))
+        )
 
 
 def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:

@@ -12,12 +12,12 @@ from pathlib import Path
 import msgspec
 import pytest
 from simulator_truth import Truth, compared
-from sunder.harness.systems.system import own_options
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.pool import run_jobs
 from sunder.harness.campaign.scheduler import EXECUTE
+from sunder.harness.common.options import struct_of
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.databases.dynamo.options import DynamoOptions
@@ -66,6 +66,6 @@ def test_the_clean_store_passes_every_standard_preset_and_loses_nothing(name: st
             inert += 1
         else:
             assert outcome.verdict is Valid.VALID, f"seed {seed}: {outcome.message}"
-        if own_options(resolve({"preset": name}), DynamoOptions).mode != "lww":
+        if struct_of(DynamoOptions, dict(resolve({"preset": name}).options)).mode != "lww":
             assert truth.lost == truth.told == [], f"seed {seed}"
     assert inert <= INERT_MAX

@@ -23,7 +23,6 @@ from typing import Any
 import pytest
 import yaml
 from small_nights import campaign, plan, run_night
-from sunder.harness.systems.system import System
 
 import sunder
 from sunder.checkers.verdict import Valid
@@ -231,8 +230,8 @@ def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.
 
 def test_a_campaign_can_test_a_system_of_a_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     Path("own_store.py").write_text(
-        "from sunder.harness.systems.txdb import Txdb\n"
-        "class Own(Txdb):\n    name = 'own'\n    description = 'my store'\nSYSTEMS = (Own,)\n"
+        "from sunder.harness.databases.txdb import Txdb\n"
+        "class Own(Txdb):\n    name = 'own'\n    description = 'my store'\n"
     )
     monkeypatch.setenv(plugins.VARIABLE, "")
     plugins.load("own_store.py")

@@ -115,7 +115,7 @@ def test_a_transaction_may_stay_open_for_longer_than_the_time_limit() -> None:
 
     async def main() -> str:
         connection = DriverConnection(Slow, lambda _: sunder.Node("n1", "here", 1), workload="append")
-        client = WORKLOADS["append"].client(connection, 0, Options())
+        client = WORKLOADS["append"].invoker(connection, 0, Options())
         steps = [["append", "k0", 1]]
         asked = client.prepare(Op(0, "invoke", "txn", None, steps, meta={HOLD: SECOND // 5}))
         recorder: Any = None  # this client does not use it

@@ -8,18 +8,20 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import faults_of
 
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid
+from sunder.harness.common.draws import Draws
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import plan as plans
 from sunder.harness.databases.dynamo.inspector import Inspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
+from sunder.nemeses.plan import swarm
 from sunder.nemeses.target import is_late, nodes_in
 
 DOCS = Path(__file__).parents[2] / "docs" / "reference"
@@ -55,7 +57,7 @@ def scripted() -> Result:
 def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
     assert scripted.verdict is Valid.VALID
     assert scripted.history.header.families == ("partition", "kill", "stop", "pause", "clock")
-    planned = [tag_of(e.fault) for e in plans.faults_of(settings(faults=example(), workload="cart"), 5)]
+    planned = [tag_of(e.fault) for e in faults_of(settings(faults=example(), workload="cart"), 5)]
     assert planned == [o.f for o in scripted.history.nemesis if o.index < scripted.history.phases["heal"]]
 
 
@@ -74,8 +76,8 @@ def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> Non
 
 
 def test_a_printed_plan_can_be_read_back() -> None:
-    drawn = plans.faults_of(settings(), 5)
-    given = plans.faults_of(settings(faults=fault_schedule.written(drawn)), 6)
+    drawn = faults_of(settings(), 5)
+    given = faults_of(settings(faults=fault_schedule.written(drawn)), 6)
     assert [(e.time, e.fault) for e in given] == [(e.time, e.fault) for e in drawn]
 
 
@@ -173,13 +175,11 @@ def test_a_damaged_disk_is_checked_before_other_disks_are_damaged() -> None:
 
 def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
     assert not [
-        e
-        for e in plans.faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
-        if e.fault == "quiesce"
+        e for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5) if e.fault == "quiesce"
     ]
     hit = {
         nodes
-        for e in plans.faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
+        for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
         if (nodes := getattr(e.fault, "nodes", None)) and type(e.fault).__name__ == "Wipe"
     }
     assert len(hit) == 1
@@ -188,15 +188,15 @@ def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
 def test_a_swarm_requires_only_the_faults_that_it_chose() -> None:
     asked = settings(swarm=True, nemesis="partition,kill,stop,pause,clock", time="20s", seed=1)
     result = run_settings(asked)
-    assert set(result.history.header.families) == set(plans.weights_of(asked, 1))
+    assert set(result.history.header.families) == set(swarm(asked.nemesis, Draws(1))) < set(asked.nemesis)
     assert result.verdict is Valid.VALID, result.message
 
 
 def test_a_swarm_aims_at_no_key_if_every_node_has_every_key() -> None:
     few = settings(swarm=True, nemesis="partition", nodes=3, options={"n": 3}, time="200s")
     many = settings(swarm=True, nemesis="partition", nodes=5, options={"n": 3}, time="200s")
-    assert not [e for e in plans.faults_of(few, 5) if any(map(is_late, nodes_in(e.fault)))]
-    assert [e for e in plans.faults_of(many, 5) if any(map(is_late, nodes_in(e.fault)))]
+    assert not [e for e in faults_of(few, 5) if any(map(is_late, nodes_in(e.fault)))]
+    assert [e for e in faults_of(many, 5) if any(map(is_late, nodes_in(e.fault)))]
 
 
 ONE_BEHIND = """

@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 from commands import printed, python, refused, run_tests
 from containers import node_image
-from sunder.harness.systems.system import System
 
+from sunder.harness.cli.commands.new import KINDS
 from sunder.harness.cli.main import call
-from sunder.harness.common.errors import PLUGGABLE, UsageError
+from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.database import Database
 from sunder.harness.report import results
 from sunder.harness.report.next_steps import after_run
 from sunder.workloads import WORKLOADS
@@ -37,7 +38,6 @@ def written(kind: str, into: Path) -> Path:
 
 BREAKAGES = {
     "workload": [('meta={"context": replaces}', 'meta={"context": []}')],
-    "nemesis": [("TimedFault(hold_ns, HealPartition()),", ""), ("Pause((victim,))", "Pause(())")],
     "checker": [
         ("value not in asked or", "value in asked and"),
         ('"" if reads else "nothing was read"', '""'),
@@ -50,7 +50,7 @@ BREAKAGES = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", PLUGGABLE)
+@pytest.mark.parametrize("kind", KINDS)
 def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> None:
     file = written(kind, tmp_path)
     done = run_tests("-W", "error", ".", at=tmp_path)
@@ -64,7 +64,7 @@ def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> No
         )
 
 
-@pytest.mark.parametrize("kind", PLUGGABLE)
+@pytest.mark.parametrize("kind", KINDS)
 def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
     pytest.importorskip("ruff", reason="ruff comes with the extra `lint`")
     written(kind, tmp_path)
@@ -98,31 +98,11 @@ def test_a_run_with_an_unknown_workload_is_refused_with_a_remedy(
     assert "the workload own-workload is unknown" in printed(["check", "runs/latest"], 2).err
 
 
-def test_a_plugin_nemesis_can_be_combined_with_fault_families(at_home: Path) -> None:
-    written("nemesis", at_home)
-    words = ["--plugin", "own_nemesis.py", "--nemesis", "own-nemesis,kill", "--nemesis-interval", "1s"]
-    words += ["--time", "8s", "--seed", "1"]
-    struck = {line.split()[4] for line in printed(["run", *words, "--dry-run"]).out.splitlines()}
-    assert struck == {"partition,", "pause,", "kill,"}
-    families = json.loads(printed(["run", *words, "--json"]).out)["results"]["faults"]["evidence"]["families"]
-    assert sorted(families) == ["kill", "partition", "pause"]
-    assert all(seen["verified"] for seen in families.values())
-
-
-def test_a_nemesis_must_name_all_its_fault_families(at_home: Path) -> None:
-    file = written("nemesis", at_home)
-    file.write_text(
-        file.read_text().replace('families = ("partition", "pause")', 'families = ("partition",)')
-    )
-    told = printed(["run", "--plugin", "own_nemesis.py", "--nemesis", "own-nemesis", *QUICK[2:]], 254).err
-    assert "injects pause, which is missing from its `families`: add it there" in told
-
-
 def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(at_home: Path) -> None:
-    file = written("nemesis", at_home)
-    file.write_text(file.read_text().replace("        return [", "        return nodes[9:][0], ["))
-    told = printed(["run", "--plugin", "own_nemesis.py", "--nemesis", "own-nemesis", *QUICK[2:]], 255).err
-    assert told.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
+    file = written("workload", at_home)
+    file.write_text(file.read_text().replace('return [f"note{i}"', 'return [][0] + [f"note{i}"'))
+    words = ["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, "--dry-run"]
+    assert printed(words, 255).err.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
 
 
 def test_a_plugin_checker_judges_runs_and_saved_histories(at_home: Path) -> None:
@@ -164,10 +144,10 @@ def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
             "'json' is the name of an existing Python module: choose another name, such as my-json",
         ),
         (
-            ["nemesis", "Racks"],
-            "'Racks' cannot be the name of a nemesis: use lower-case letters, digits, - and _",
+            ["checker", "Racks"],
+            "'Racks' cannot be the name of a checker: use lower-case letters, digits, - and _",
         ),
-        (["nemesis", "../racks"], "'../racks' cannot be the name of a nemesis"),
+        (["checker", "../racks"], "'../racks' cannot be the name of a checker"),
         (["wrkload", "x"], "unknown kind 'wrkload': did you mean 'workload'?"),
     ],
 )
@@ -228,12 +208,6 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
     [
         (
             "workload",
-            "(OwnWorkload(),)",
-            "(OwnWorkload,)",
-            "workload OwnWorkload: list an object of this class in WORKLOADS",
-        ),
-        (
-            "workload",
             '"lost_writes", ',
             '"lost_write", ',
             "unknown name in checkers 'lost_write': did you mean 'lost_writes'?",
@@ -241,8 +215,8 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
         ("workload", 'final_f = "get"', 'final_f = "got"', "unknown final_f 'got': did you mean 'get'?"),
         (
             "workload",
-            "class OwnWorkload:",
-            "class OwnWorkload",
+            "(sunder.Workload):",
+            "(sunder.Workload)",
             "cannot load the plugin own_workload.py: SyntaxError: expected ':' (own_workload.py, line 12)",
         ),
         (
@@ -258,18 +232,12 @@ def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
             "workload OwnWorkload: it has no description: give it one",
         ),
         (
-            "nemesis",
-            '"partition", "pause")',
-            '"partition", "pauze")',
-            "unknown name in families 'pauze': did you mean 'pause'?",
+            "checker",
+            "(sunder.Checker)",
+            "",
+            "own_checker.py contains no client and no extension: write a class derived from sunder.Client",
         ),
-        (
-            "nemesis",
-            "NEMESES =",
-            "MINE =",
-            "own_nemesis.py contains no client and no extension: write a class derived from sunder.Client",
-        ),
-        ("checker", "(OwnChecker,)", "(OwnChecker(),)", "list the class itself in CHECKERS"),
+        ("checker", "def check(", "def judge(", "checker OwnChecker: it has no check: give it one"),
         ("system", "def write(", "def wrote(", "it has no workloads: add methods such as"),
         ("system", "class Client(sunder.Client)", "class Client", "no class derived from sunder.Client"),
     ],
@@ -281,11 +249,13 @@ def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
     text = file.read_text()
     assert text.count(right) == 1, right
     file.write_text(text.replace(right, wrong))
-    known = [set(each.registry) for each in plugins.KINDS]
+    known = [set(registry) for _, registry in plugins.KINDS.values()]
     with pytest.raises(UsageError) as problem:
         plugins.load(str(file))
     assert told in str(problem.value).replace(f"{at_home}/", "")
-    assert [set(each.registry) for each in plugins.KINDS] == known, "a refused plugin left something behind"
+    assert [set(registry) for _, registry in plugins.KINDS.values()] == known, (
+        "a refused plugin left something behind"
+    )
 
 
 def test_a_missing_plugin_is_reported_in_one_sentence() -> None:
@@ -322,7 +292,7 @@ def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
 ) -> None:
     monkeypatch.setitem(sys.modules, "kazoo.client", None)
     monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
-    monkeypatch.setitem(DATABASES.data, "zookeeper", System)
+    monkeypatch.setitem(DATABASES.data, "zookeeper", Database)
     (at_home / "own_keeper.py").write_text(
         "import sunder\nclass Keeper(sunder.Database):\n    name = 'zookeeper'\n"
         "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, ClassVar
+from dataclasses import replace
+from typing import ClassVar
 
 import pytest
+from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.preload import Preload
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.config.registry import database_of
 from sunder.harness.core.outcome import Progress
 from sunder.harness.core.phases.preload import preload, read_preloaded
+from sunder.harness.core.session import open_session
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder
@@ -48,24 +49,14 @@ def filled(size_mb: int, recorder: Recorder | None = None) -> list[str]:
     Store.values.clear()
     Store.asked.clear()
     world = VirtualWorld()
-    world.start = lambda: world.sleep(0)  # type: ignore[attr-defined]
-    world.transport = lambda node, client: None  # type: ignore[attr-defined]
     said: list[str] = []
 
     def progress(made: Progress) -> None:
         said.append(made.phase)
 
-    system: Any = SimpleNamespace(nodes_with_all_data=list, last_read_seconds=30)
-
-    def connection(_transport: None, node: str) -> DriverConnection:
-        return DriverConnection(Store, lambda _: sunder.Node(node, "here", 1))
-
-    system.connection, system.only = connection, {"register": system}.get
-    settings = Settings(preload_mb=size_mb, concurrency=4)
-    session: Any = SimpleNamespace(
-        test=SimpleNamespace(settings=settings, seed=1), world=world, system=system, progress=progress
-    )
-    session.recorder = recorder
+    cluster = open_cluster(database_of(Store)(), world, preload_mb=size_mb, concurrency=4)
+    session = open_session(cluster, progress=progress)
+    session = replace(session, recorder=recorder or session.recorder)
 
     async def run() -> None:
         await preload(session)

@@ -10,7 +10,7 @@ import pytest
 
 from sunder import store
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.build import run_settings
+from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo import rare_branches
@@ -83,13 +83,14 @@ def test_a_wrong_constant_is_refused(more: dict[str, str], message: str) -> None
 
 
 def test_real_nodes_get_the_constants_of_their_configuration() -> None:
-    from sunder.harness.databases.dynamo.database import Dynamo
 
     settings = resolve({"preset": "actors", "world": "docker", "seed": 1})
-    assert Dynamo(settings).config("n1", {"n1": ""}) == msgspec.structs.replace(
-        Dynamo(resolve({"preset": "actors", "options": {"draw_constants": False}})).config("n1", {"n1": ""})
+    assert build_test(settings).database.config("n1", {"n1": ""}) == msgspec.structs.replace(
+        build_test(resolve({"preset": "actors", "options": {"draw_constants": False}})).database.config(
+            "n1", {"n1": ""}
+        )
     )
-    assert Dynamo(settings).config("n1", {"n1": ""}).clock_entries_max == 6
+    assert build_test(settings).database.config("n1", {"n1": ""}).clock_entries_max == 6
     assert Config(node="", peers={}).clock_entries_max == 10
 
 

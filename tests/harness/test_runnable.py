@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import faults_of
 from commands import printed
 from generators import simulate
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
-from sunder.harness.core.plan import faults_of
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay
 from sunder.history.generator import SECOND, time_limit

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from building import declared_by, faults_of
 
 import sunder
 from sunder import Result
@@ -16,10 +17,9 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import nemesis
-from sunder.harness.core.nemesis import RECENT_NS, FaultNemesis
+from sunder.harness.core.nemesis import RECENT_NS, Nemesis
 from sunder.harness.core.outcome import Progress
 from sunder.harness.core.phases import load
-from sunder.harness.core.plan import faults_of
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
@@ -48,7 +48,7 @@ def run(**more: object) -> Result:
 
 
 def guarantees(**more: object) -> dict[str, Any]:
-    return Dynamo(settings(**more)).build_guarantees()
+    return declared_by(settings(**more))
 
 
 @pytest.fixture(scope="module")
@@ -146,7 +146,7 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
 
     async def unseen(*_: object) -> None: ...
 
-    monkeypatch.setattr(FaultNemesis, "_record_state", unseen)
+    monkeypatch.setattr(Nemesis, "_record_state", unseen)
     unwatched = run(nemesis="partition,clock")
     assert watched.outcome.trace == unwatched.outcome.trace
     assert [(o.time, o.process, o.f, o.value) for o in watched.history.events if o.f != "cluster-state"] == [

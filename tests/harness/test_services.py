@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from building import build_world
 from ssh_hosts import Hosts, over_ssh
 
 import sunder
-from sunder.harness.config.build import build_world
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.hosts import reservations
@@ -104,7 +104,7 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
         "hosts": str(serving.written(3)),
         "nodes": 3,
     }
-    world = build_world(resolve({**said, "nemesis": "partition,kill,pause,clock", "seed": 1}), 1, None)
+    world = build_world(resolve({**said, "nemesis": "partition,kill,pause,clock", "seed": 1}))
     assert isinstance(world, NodesWorld)
 
     serving.inside(1, "echo before the test >>/srv/log")

@@ -21,20 +21,20 @@ from typing import Annotated, Any, ClassVar
 
 import msgspec
 import pytest
+from building import guarantees_of, open_cluster, problems_of, program_of
 from scenes import scene
-from sunder.harness.systems.system import own_options
+from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.common.options import Help, Option, options_of
+from sunder.harness.common.options import Help, Option, options_of, struct_of
 from sunder.harness.config.configuration import flags, resolve, written
-from sunder.harness.config.registry import DATABASES
-from sunder.harness.config.settings import Settings
-from sunder.harness.core import database as custom
+from sunder.harness.config.registry import DATABASES, database_of
+from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.database import system_of
 from sunder.harness.core.world import Reply
 from sunder.harness.databases import etcd, redis
+from sunder.nemeses import KILL, WIPE
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
 ADDRESSES = {f"n{i}": f"10.0.0.{i}" for i in (1, 2, 3)}
@@ -105,8 +105,8 @@ def play(scene: Scene, address: str = "10.0.0.1") -> list[str]:
 def test_plain_and_async_methods_are_operations() -> None:
     async def scene(db: DriverConnection) -> None:
         assert await db.get("k") == Siblings()
-        await db.put("k", b'{"id":1}')
-        assert await db.get("k") == Siblings((b'{"id":1}',))
+        await db.put("k", 1)
+        assert await db.get("k") == Siblings((1,))
         assert await db.perform("cas", "k", [1, 2]) == [1, 2]
         with pytest.raises(Definite, match="`cas` changed nothing"):
             await db.perform("cas", "k", [1, 3])
@@ -124,7 +124,7 @@ async def test_a_run_on_an_old_database_uses_new_keys(_: DriverConnection) -> No
     Dictionary.values["k"] = 7
     old = DriverConnection(Lists, here, workload="register", suffix="-2")
     assert await old.get("k") == Siblings()
-    await old.put("k", b'{"id":1}')
+    await old.put("k", 1)
     assert Dictionary.values == {"k": 7, "k-2": 1}
     lists = DriverConnection(Lists, here, workload="append", suffix="-2")
     assert await lists.perform("txn", "", [["r", "k", None]]) == [["r", "k", ["k-2"]]]
@@ -195,7 +195,9 @@ class NotElected(Dictionary):
         self.leader.connect()
 
 
-WITH_OPTIONS = system_of(Misspelt)(Settings(options=(("acks", "1"),))).chosen_client
+WITH_OPTIONS = type("Mine", (sunder.Database,), {"client": Misspelt, "acks": sunder.option("", "all")})(
+    acks="1"
+).chosen_client
 
 
 @pytest.mark.parametrize("kind", [Misspelt, WrongArguments, WITH_OPTIONS])
@@ -261,9 +263,9 @@ async def test_no_exception_of_a_driver_ends_the_run(db: DriverConnection, troub
         await db.perform("get", "k", None)
 
 
-@pytest.mark.parametrize(("stored", "shown"), [(7, b'{"id":7}'), (b"7", b'{"id":7}'), ("x", b"x")])
+@pytest.mark.parametrize(("stored", "shown"), [(7, 7), (b"7", 7), ("x", "x")])
 @scene(play)
-async def test_a_read_may_return_text(db: DriverConnection, stored: Any, shown: bytes) -> None:
+async def test_a_read_may_return_text(db: DriverConnection, stored: Any, shown: Any) -> None:
     Dictionary.values["k"] = stored
     assert await db.get("k") == Siblings((shown,))
 
@@ -290,20 +292,20 @@ def test_guarantees_may_be_spelled_promises() -> None:
         client = Careful
 
     for system in (Weaker, WithClient):
-        declared = system(Settings(workload="register")).build_guarantees()
+        declared = guarantees_of(system())
         assert declared["linearizability"]["initial"] == 7
 
 
 def test_a_class_describes_a_system_completely() -> None:
-    shop = Shop(Settings(workload="register"))
+    shop = Shop()
     assert (Shop.name, Shop.description, Shop.workloads) == (
         "shop",
         "A shop's database.",
         ("register", "set", "cas-register"),
     )
-    assert shop.build_guarantees()["linearizability"]["consistency"] == "regular"
-    assert list(shop.problems()) == []
-    assert shop.program("n1", {"n1": "10.0.0.1"}).image == "shop:1"
+    assert guarantees_of(shop)["linearizability"]["consistency"] == "regular"
+    assert problems_of(shop) == []
+    assert program_of(shop, "n1", {"n1": "10.0.0.1"}).image == "shop:1"
 
 
 class Pair(Shop):
@@ -328,13 +330,12 @@ class Compiled(sunder.Database):
 
 def test_a_program_without_packages_has_a_data_directory() -> None:
     described = type("Described", (Compiled,), {"files": sunder.Database.files})
-    program = described(Settings(workload="register")).program("n1", ADDRESSES)
+    program = program_of(described(), "n1", ADDRESSES)
     assert program.command == f"./db --data {program.directory}"
 
 
 def test_a_release_is_also_in_the_folder_where_it_was_installed(tmp_path: Path) -> None:
-    chosen = Settings(system="etcd", world="docker", options=(("release", str(tmp_path)),))
-    program = etcd.Etcd(chosen).program("n1", ADDRESSES)
+    program = program_of(etcd.Etcd(release=str(tmp_path)), "n1", ADDRESSES)
     assert program.trees == {"/opt/sunder/releases/0": tmp_path, str(tmp_path): tmp_path}
     assert program.environment["PATH"].startswith("/opt/sunder/releases/0/bin:/opt/sunder/releases/0:")
 
@@ -342,15 +343,15 @@ def test_a_release_is_also_in_the_folder_where_it_was_installed(tmp_path: Path) 
 def test_a_local_file_is_copied_to_the_nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     with pytest.raises(UsageError, match="`files` of compiled failed: FileNotFoundError"):
-        Compiled(Settings(workload="register")).program("n1", ADDRESSES)
+        program_of(Compiled(), "n1", ADDRESSES)
     Path("db").write_bytes(b"a program")
-    program = Compiled(Settings(workload="register")).program("n1", ADDRESSES)
+    program = program_of(Compiled(), "n1", ADDRESSES)
     assert program.files == {"/run/sunder/db": b"a program"}
 
 
 def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path: Path) -> None:
     out = tmp_path / "out"
-    command = Pair(Settings(workload="register")).program("n1", {"n1": "10.0.0.1"}).command
+    command = program_of(Pair(), "n1", {"n1": "10.0.0.1"}).command
     assert isinstance(command, str)
     with subprocess.Popen(
         ["bash", "-c", command],
@@ -371,12 +372,12 @@ def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path:
 
 def test_a_cluster_needs_enough_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Shop, "nodes_min", 3)
-    assert list(Shop(Settings(nodes=3)).problems()) == []
-    assert list(Shop(Settings(nodes=2)).problems()) == ["shop needs at least 3 nodes: add --nodes 3"]
+    assert problems_of(Shop(), world=sunder.Docker(nodes=3)) == []
+    assert problems_of(Shop(), world=sunder.Docker(nodes=2)) == ["shop needs at least 3 nodes: add --nodes 3"]
 
 
 def test_a_guarantee_without_a_checker_is_refused() -> None:
-    [problem] = Shop(Settings(workload="set")).problems()
+    [problem] = problems_of(Shop(), "set")
     assert problem.startswith(
         "what shop guarantees for set is not clear: 'linearisable' is unknown; use linearizable"
     )
@@ -399,7 +400,7 @@ def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> 
 
         write = add = remove = delete = read
 
-    assert system_of(Keys).workloads == ("register", "counter")
+    assert database_of(Keys).workloads == ("register", "counter")
 
 
 def test_workloads_with_a_guarantee_come_first() -> None:
@@ -418,12 +419,12 @@ def test_workloads_with_a_guarantee_come_first() -> None:
 )
 def test_unknown_names_in_a_system_are_reported(name: str, value: Any, problem: str) -> None:
     described = type("Described", (Ledger,), {name: value})
-    assert any(problem in each for each in described(Settings(workload="wr")).problems())
+    assert any(problem in each for each in problems_of(described(), "wr"))
 
 
 def test_an_attribute_may_be_a_property() -> None:
     computed = type("Computed", (Ledger,), {"image": property(lambda _: "ledger:2")})
-    assert computed(Settings(workload="wr")).image == "ledger:2"
+    assert computed().image == "ledger:2"
 
 
 @pytest.mark.parametrize(
@@ -444,17 +445,20 @@ def test_attributes_of_a_wrong_type_are_refused(base: type, name: str, value: An
 
 @pytest.mark.parametrize(
     ("world", "advice"),
-    [("docker", "add --compose FILE or --containers NAMES"), ("ssh", "add `start` and `stop`")],
+    [
+        (sunder.Docker(), "add --compose FILE or --containers NAMES"),
+        (sunder.Ssh(hosts="hosts.yaml"), "add `start` and `stop`"),
+    ],
 )
 def test_a_client_alone_needs_nodes(world: Any, advice: str) -> None:
-    assert advice in system_of(Dictionary)(Settings(workload="register", world=world)).missing_nodes()
+    assert advice in next(world.missing(database_of(Dictionary)()))
 
 
 def test_the_data_of_a_service_is_safe() -> None:
     class Installed(Shop):
         start = "systemctl start shop"
 
-    [problem] = Installed(Settings(workload="register", world="ssh", nemesis=("kill", "wipe"))).problems()
+    problem, *_ = problems_of(Installed(), world=sunder.Ssh(), faults=[KILL, WIPE])
     assert problem.startswith("wipe could destroy the data of a database that sunder did not install")
 
 
@@ -465,8 +469,8 @@ def test_users_choose_among_the_variants_of_a_client() -> None:
     class Log(Shop):
         client = Careless
 
-    assert Log(Settings()).chosen_client().acks == "all"
-    assert Log(Settings(options=(("acks", "1"),))).chosen_client().acks == "1"
+    assert Log().chosen_client().acks == "all"
+    assert Log(acks="1").chosen_client().acks == "1"
     [option] = Log.options().values()
     assert (option.name, option.default, option.metavar) == ("acks", "all", "all|1")
     with pytest.raises(ValueError, match="choose one of all, 1"):
@@ -486,7 +490,7 @@ def test_a_client_may_list_its_options_in_a_dict() -> None:
 
     assert Consul().read("k") == "kv consistent"
     assert Consul.options["waits"].default is True
-    assert system_of(Consul)(Settings(options=(("reads", "stale"),))).chosen_client().reads == "stale"
+    assert database_of(Consul)(reads="stale").chosen_client().reads == "stale"
     with pytest.raises(UsageError, match="must be a dict"):
         type("Listed", (sunder.Client,), {"options": ["reads"]})
     for value in ((), set[str](), [None]):
@@ -503,7 +507,7 @@ def test_users_choose_how_the_nodes_of_a_database_are_configured() -> None:
             return f"log --sync={self.synced}"
 
     def started(*options: tuple[str, Any]) -> Any:
-        return Log(Settings(options=options)).program("n1", {"n1": "10.0.0.1"}).command
+        return program_of(Log(**dict(options)), "n1", {"n1": "10.0.0.1"}).command
 
     assert [*Log.options()] == ["synced"]
     assert (started(), started(("synced", False))) == ("log --sync=True", "log --sync=False")
@@ -530,9 +534,9 @@ def test_a_damaged_disk_may_lose_data_unless_the_class_says_otherwise() -> None:
         excluded_faults: ClassVar = {"power": "it never syncs"}
 
     damages = {"wipe", "rollback", "rot", "fsync"}
-    assert damages < set(Shop.excluded_faults)
-    assert damages - set(Careful.excluded_faults) == {"wipe"}
-    assert set(Cautious.excluded_faults) - set(Careful.excluded_faults) == {"power"}
+    assert damages < set(Shop.refused_faults())
+    assert damages - set(Careful.refused_faults()) == {"wipe"}
+    assert set(Cautious.refused_faults()) - set(Careful.refused_faults()) == {"power"}
 
 
 @pytest.fixture
@@ -582,13 +586,13 @@ def test_etcd_replaces_only_the_revision_that_it_has_read(answering: dict[str, A
 @scene(play)
 async def test_a_set_is_replaced_only_if_it_is_still_the_same(_: DriverConnection) -> None:
     db = DriverConnection(Dictionary, here, workload="set")
-    first, second = b'{"id":1,"elements":[1]}', b'{"id":2,"elements":[1,2]}'
+    first, second = '{"id":1,"elements":[1]}', '{"id":2,"elements":[1,2]}'
     assert await db.get("s") == Siblings((), "")
     await db.put("s", first, context="")
-    assert await db.get("s") == Siblings((first,), first.decode())
-    await db.put("s", second, context=first.decode())
+    assert await db.get("s") == Siblings((first,), first)
+    await db.put("s", second, context=first)
     with pytest.raises(Definite):
-        await db.put("s", second, context=first.decode())
+        await db.put("s", second, context=first)
     db.close()
 
 
@@ -606,7 +610,7 @@ def test_etcd_s_errors_are_definite_only_if_nothing_was_proposed(
 
 
 def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace_it() -> None:
-    programs = [redis.Redis(Settings(world="docker")).program(name, ADDRESSES) for name in ADDRESSES]
+    programs = [program_of(redis.Redis(), name, ADDRESSES) for name in ADDRESSES]
     replicas = [b"replicaof 10.0.0.1 6379" in each.files["/run/sunder/redis.conf"] for each in programs]
     assert replicas == [False, True, True]
     for each in programs:
@@ -621,8 +625,8 @@ def test_a_database_needs_only_its_name(name: str) -> None:
     except UsageError as problem:
         pytest.skip(str(problem))  # its driver or its emulator is not installed
     assert (settings.workload, settings.world) == (workload, "docker")
-    assert not set(settings.nemesis) & set(DATABASES[name].excluded_faults)
-    assert {"partition", "kill", "pause"} - set(DATABASES[name].excluded_faults) <= set(settings.nemesis)
+    assert not set(settings.nemesis) & set(DATABASES[name].refused_faults())
+    assert {"partition", "kill", "pause"} - set(DATABASES[name].refused_faults()) <= set(settings.nemesis)
     assert flags(settings) == ["--system", name, "--seed", "3"]
 
 
@@ -633,7 +637,8 @@ def test_a_database_needs_only_its_name(name: str) -> None:
         ({"system": "etcd", "workload": "cart"}, "use --workload register or set or cas-register"),
         ({"system": "redis", "nemesis": "membership"}, "its class has no methods `leave` and `join`"),
         ({"system": "etdc"}, "did you mean 'etcd'"),
-        ({"compose": "compose.yaml"}, "--compose needs a client for this database: add --client FILE"),
+        ({"compose": "compose.yaml"}, "--compose needs --world docker or vm"),
+        ({"compose": "compose.yaml", "world": "docker"}, "they need a client: add --client FILE"),
     ],
 )
 def test_impossible_settings_for_a_system_are_refused_with_a_remedy(
@@ -652,13 +657,16 @@ def test_a_subclass_of_a_shipped_database_can_have_more_faults() -> None:
 
         def join(self, cluster: Any, node: sunder.Node) -> None: ...
 
-    assert {"membership", "rot", "wipe"} & redis.Redis.excluded_faults.keys() == {"membership", "rot", "wipe"}
-    assert {"membership", "rot", "wipe"} & Damaged.excluded_faults.keys() == {"wipe"}
+    assert {"membership", "rot", "wipe"} & redis.Redis.refused_faults().keys() == {
+        "membership",
+        "rot",
+        "wipe",
+    }
+    assert {"membership", "rot", "wipe"} & Damaged.refused_faults().keys() == {"wipe"}
 
 
 def test_an_option_of_a_database_does_not_replace_a_method_of_its_client(tmp_path: Path) -> None:
-    settings = resolve({"system": "etcd", "workload": "lock", "options": {"release": str(tmp_path)}})
-    assert callable(etcd.Etcd(settings).chosen_client.release)
+    assert callable(etcd.Etcd(release=str(tmp_path)).chosen_client.release)
 
 
 class HeartbeatOptions(msgspec.Struct, frozen=True):
@@ -678,7 +686,7 @@ def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setitem(DATABASES, "heartbeat", Heartbeat)
     said = {"system": "heartbeat", "seed": 1}
     settings = resolve({**said, "options": "heartbeat=50ms,fast=no"})
-    assert own_options(settings, HeartbeatOptions) == HeartbeatOptions(heartbeat_seconds=0.05)
+    assert struct_of(HeartbeatOptions, dict(settings.options)) == HeartbeatOptions(heartbeat_seconds=0.05)
     assert resolve(file=written(settings)) == settings
     assert flags(settings)[2:4] == ["--option", "heartbeat=0.05s"]
     with pytest.raises(UsageError, match="unknown option of heartbeat 'hartbeat': did you mean 'heartbeat'"):
@@ -704,13 +712,13 @@ def test_set_up_is_repeated_until_the_cluster_accepts_it(error: type[Exception],
                 raise error("not yet")
 
     with nullcontext() if calls == 3 else pytest.raises(NodeProblem, match="`set_up` of new failed"):
-        asyncio.run(New(Settings(system="new", world="docker")).begin({}))
+        asyncio.run(open_cluster(New(), VirtualWorld(("n1",))).begin())
     assert len(called) == calls
 
 
 def test_set_up_can_form_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     """As with `rs.initiate` in MongoDB, there is no leader before `set_up` was called."""
-    monkeypatch.setattr(custom, "UNFORMED_SECONDS", 0.05)
+    monkeypatch.setattr(formation, "UNFORMED_SECONDS", 0.05)
     calls: list[str] = []
 
     class Member(sunder.Client):
@@ -736,5 +744,5 @@ def test_set_up_can_form_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
         return {}
 
     node: Any = SimpleNamespace(endpoint=("here", 1), address="here", execute=execute, software=software)
-    asyncio.run(Replicated(Settings(system="replicated", world="docker")).begin({"n1": node}))
+    asyncio.run(open_cluster(Replicated(), VirtualWorld(("n1",), controls={"n1": node})).begin())
     assert calls == ["refused", "formed"]

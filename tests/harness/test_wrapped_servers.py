@@ -13,6 +13,7 @@ from local_shell import LocalShell
 from sunder.harness.core import database as custom
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes import node as nodes
+from sunder.harness.worlds.nodes import programs
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import Program
 from sunder.history.alarms import REPLACED, RESTARTED
@@ -137,4 +138,4 @@ def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Pat
             await node.notice_exits()
         assert [(each.program, each.how) for each in node.exits] == [("db", "exit status 0")]
 
-    play(folder, custom._together({"init": "touch made", "db": late}), scene)  # pyright: ignore[reportPrivateUsage]
+    play(folder, programs._together({"init": "touch made", "db": late}), scene)  # pyright: ignore[reportPrivateUsage]

@@ -1,15 +1,17 @@
-"""A world without a system under test, for tests of the interpreter. It uses asyncio's loop with simulated time."""
+"""Running nodes without a database, for tests of the core. It uses asyncio's loop with simulated time."""
 
 from __future__ import annotations
 
 import asyncio
 import heapq
 import selectors
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
+from functools import cached_property
 from typing import Any
 
 from sunder.harness.core.transport import Transport
-from sunder.harness.core.world import Support
+from sunder.harness.core.world import Summary, Support
+from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history.cluster_state import ClusterState
 from sunder.nemeses.fault import Action, Evidence
 
@@ -25,18 +27,35 @@ class _JumpingSelector(selectors.DefaultSelector):
         return super().select(0)
 
 
+class Idle:
+    """A node without a process."""
+
+    endpoint = ("127.0.0.1", 7)
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.address = f"10.0.0.{name[1:]}"
+
+    async def state(self) -> str:
+        return "running"
+
+    async def software(self, packages: tuple[str, ...]) -> dict[str, str]:
+        return {}
+
+
 class VirtualWorld:
     """A world whose time starts at 0 and does not depend on the real time. `injected` returns the evidence for each
     fault."""
 
-    name = "virtual"
     restart_ns = 0
 
     def __init__(
         self,
         nodes: tuple[str, ...] = ("n1", "n2", "n3"),
         injected: Callable[[Action], Evidence] | None = None,
+        controls: Mapping[str, Any] | None = None,
     ) -> None:
+        self.controls = controls or {node: Idle(node) for node in nodes}
         self.nodes = nodes
         self._injected = injected
         self._now = 0
@@ -45,9 +64,12 @@ class VirtualWorld:
         self.tasks: list[asyncio.Task[Any]] = []
         self.alive: list[asyncio.Task[Any]] = []
         """The tasks that were still running at the end of `run`."""
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
         selector = _JumpingSelector()
         selector.jump = self._jump
-        self._loop = asyncio.SelectorEventLoop(selector)
+        return asyncio.SelectorEventLoop(selector)
 
     def _jump(self) -> None:
         while self._timers and self._timers[0][2].done():  # cancelled
@@ -78,7 +100,21 @@ class VirtualWorld:
     async def stop(self) -> None: ...
 
     def transport(self, node: str, *, client: str) -> Transport:
-        raise AssertionError("nothing answers here")
+        return NodeTransport(lambda: self.endpoint(node))
+
+    def node(self, name: str) -> Any:
+        return self.controls[name]
+
+    def endpoint(self, node: str) -> tuple[str, int]:
+        return self.controls[node].endpoint
+
+    def host(self, client: Any) -> Any:
+        return client
+
+    def report_to(self, recorder: Any) -> None: ...
+
+    def summary(self) -> Summary:
+        return Summary()
 
     async def absent(self) -> dict[str, str]:
         return {}
@@ -91,7 +127,7 @@ class VirtualWorld:
         return self._injected(fault)
 
     def support(self, family: str) -> Support:
-        return Support(family)
+        return Support(family, "a function of the test")
 
     def logs(self) -> dict[str, str]:
         return {}

@@ -18,13 +18,13 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from building import build_world
 from docker_nodes import docker_engine
 from foreign_image import IMAGE, Tiny
 from silent_engine import silent_engine
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.config.build import build_world
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers import engine
@@ -45,7 +45,7 @@ def shorten(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def scene(chosen: dict[str, object]) -> None:
-    world = build_world(resolve(chosen), 1, None)
+    world = build_world(resolve(chosen))
     assert isinstance(world, NodesWorld)
 
     async def main() -> None:

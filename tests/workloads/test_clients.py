@@ -14,7 +14,7 @@ from sunder.history.recorder import Recorder
 from sunder.workloads import WORKLOADS, body
 from sunder.workloads.body import Elements
 from sunder.workloads.cart import Cart
-from sunder.workloads.connection import Definite, Indefinite, Siblings
+from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
 from sunder.workloads.workload import Options, Workload
 
 OPTIONS = Options()
@@ -42,7 +42,7 @@ class Scripted:
     async def put(
         self,
         key: str,
-        body: bytes,
+        value: Value,
         *,
         context: str | None = None,
         w: int | None = None,
@@ -50,7 +50,7 @@ class Scripted:
         ttl_seconds: int | None = None,
     ) -> Siblings:
         more = (ttl_seconds,) if ttl_seconds else ()
-        return self._answer("put", key, body, *((w, pw) if w or pw else ()), *more, context)
+        return self._answer("put", key, value, *((w, pw) if w or pw else ()), *more, context)
 
     async def delete(
         self, key: str, *, context: str | None, w: int | None = None, pw: int | None = None
@@ -65,7 +65,7 @@ def perform(workload: Workload, connection: Scripted, *ops: Op) -> History:
     """Lets one client perform these operations. Returns the history."""
     sink = MemoryJournal(Header())
     recorder = Recorder(sink, lambda: 0)
-    client = workload.client(connection, 0, OPTIONS)
+    client = workload.invoker(connection, 0, OPTIONS)
 
     async def main() -> None:
         for op in ops:
@@ -75,14 +75,8 @@ def perform(workload: Workload, connection: Scripted, *ops: Op) -> History:
     return read_journal(sink.bytes())
 
 
-def register(id: int) -> bytes:
-    return body.encode(body.Body(id))
-
-
 def test_a_register_writes_with_the_context_of_its_last_answer() -> None:
-    connection = Scripted(
-        Siblings((register(1),), "c1"), Siblings((register(1), register(7)), "c2"), Siblings((), "c3", True)
-    )
+    connection = Scripted(Siblings((1,), "c1"), Siblings((1, 7), "c2"), Siblings((), "c3", True))
     history = perform(
         WORKLOADS["register"],
         connection,
@@ -100,7 +94,7 @@ def test_a_register_writes_with_the_context_of_its_last_answer() -> None:
 def test_a_write_replaces_nothing_if_the_system_has_no_contexts() -> None:
     history = perform(
         WORKLOADS["register"],
-        Scripted(Siblings((register(1),)), Siblings()),
+        Scripted(Siblings((1,)), Siblings()),
         Op(0, "invoke", "get", "k"),
         Op(0, "invoke", "put", "k", 2),
     )
@@ -125,7 +119,7 @@ def test_an_unanswered_read_is_fail_because_it_changed_nothing() -> None:
 
 
 def test_a_session_uses_the_requested_contexts_and_quorums() -> None:
-    one, two = Siblings((register(1),), "c1"), Siblings((register(2),), "c2")
+    one, two = Siblings((1,), "c1"), Siblings((2,), "c2")
     connection = Scripted(one, two, Siblings(), Siblings(), Siblings())
     history = perform(
         WORKLOADS["sessions"],
@@ -139,8 +133,8 @@ def test_a_session_uses_the_requested_contexts_and_quorums() -> None:
     assert connection.asked == [
         ("get", "k", 3, 3),
         ("get", "k", None, None),
-        ("put", "k", register(3), 1, 1, "c1"),
-        ("put", "k", register(4), None),
+        ("put", "k", 3, 1, 1, "c1"),
+        ("put", "k", 4, None),
         ("delete", "k", 3, 3, "c2"),
     ]
     assert [o.invoke.meta.get("context") for o in history.operations] == [None, None, [1], [], [2]]
@@ -174,7 +168,7 @@ def test_the_outcome_of_an_add_follows_from_its_requests() -> None:
     assert [o.type for o in history.operations] == ["fail", "fail"]
 
 
-def cart(id: int, added: list[int], removed: list[int]) -> bytes:
+def cart(id: int, added: list[int], removed: list[int]) -> str:
     return body.encode(Cart(id, added, removed))
 
 

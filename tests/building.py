@@ -1,0 +1,79 @@
+"""Short ways to build tests, databases and programs from objects."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+import sunder
+from sunder.harness.config.build import build_test
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.validation import find_problems
+from sunder.harness.worlds.nodes.program import Program
+from sunder.harness.worlds.nodes.programs import Programs
+from sunder.nemeses.schedule import TimedFault
+from sunder.workloads import WORKLOADS
+
+
+@dataclass(frozen=True, kw_only=True)
+class StandIn(sunder.World):
+    """A world whose running nodes a test has made itself."""
+
+    name = "stand-in"
+
+    running: Any
+
+    def open(self, cluster: sunder.Cluster, folder: Any) -> Any:
+        return self.running
+
+    def name_nodes(self, database: sunder.Database) -> tuple[str, ...]:
+        return self.running.nodes
+
+
+def make_test(database: sunder.Database, workload: str = "register", **more: Any) -> sunder.Test:
+    """Returns a test of this database, by default in containers."""
+    return sunder.Test(
+        database=database, workload=WORKLOADS[workload], **{"world": sunder.Docker(), "seed": 1, **more}
+    )
+
+
+def open_cluster(
+    database: sunder.Database, running: Any, workload: str = "register", **more: Any
+) -> sunder.Cluster:
+    """Returns the cluster of a database whose nodes are stand-ins."""
+    return sunder.Cluster.open(make_test(database, workload, world=StandIn(running=running), **more))
+
+
+def guarantees_of(database: sunder.Database, workload: str = "register") -> dict[str, Any]:
+    test = make_test(database, workload)
+    return test.database.guarantees_by_checker(test.workload)
+
+
+def problems_of(database: sunder.Database, workload: str = "register", **more: Any) -> list[str]:
+    return [*find_problems(make_test(database, workload, **more))]
+
+
+def program_of(database: sunder.Database, node: str, addresses: Mapping[str, str]) -> Program:
+    cluster = sunder.Cluster(make_test(database))
+    return Programs(cluster, sunder.Docker(), cluster.database).build(node, addresses)
+
+
+def build_world(settings: Settings) -> Any:
+    """Returns the nodes of a run with these settings. They have not started yet."""
+    return sunder.Cluster.open(build_test(settings)).world
+
+
+def faults_of(settings: Settings, seed: int) -> list[TimedFault]:
+    """Returns the faults that this seed chooses."""
+    first = seed if settings.seed is None else settings.seed
+    return plan_faults(build_test(msgspec.structs.replace(settings, seed=first)), seed)
+
+
+def declared_by(settings: Settings) -> dict[str, Any]:
+    """Returns the guarantees of a run with these settings."""
+    test = build_test(settings)
+    return test.database.guarantees_by_checker(test.workload)
