@@ -20,6 +20,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from sunder.checkers.graphs import dependency_graph as dependency_graph
+    from sunder.checkers.graphs import real_time_graph as real_time_graph
+    from sunder.checkers.graphs import session_graph as session_graph
+    from sunder.checkers.graphs import version_graph as version_graph
     from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
     from sunder.checkers.models import Model as Model
     from sunder.checkers.verdict import Anomaly as Anomaly
@@ -57,6 +61,7 @@ if "SUNDER_VARIANT" in os.environ:
     __path__.insert(0, os.environ["SUNDER_VARIANT"])
 
 PUBLIC = {
+    "checkers.graphs": ("dependency_graph", "real_time_graph", "session_graph", "version_graph"),
     "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),

@@ -104,6 +104,7 @@ def test_every_file_is_imported() -> None:
     used |= {f"sunder.harness.systems.databases.{name}" for name in SYSTEMS}  # likewise
     used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
     used |= {f"sunder.workloads.{name}" for name in FILES.split()}  # loaded by name
+    used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
     used |= {
         f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")
     }
