@@ -372,7 +372,7 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
         )
         history = verdicts.with_header(history, header)
     if found.format != SUNDER and not (checkers or found.judged_by):
-        decision = decide((), [])
+        decision = msgspec.structs.replace(decide((), []), message=f"{Valid.UNKNOWN}: {found.message}")
     else:
         decision = verdicts.judge(history, checkers, waived=waived, around=around)
     if found.doubt and decision.verdict is Valid.VALID:

@@ -58,7 +58,8 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
         if op.type != "ok" or asked is None:
             continue
         if op.f in ("get", "cas"):
-            value = next(iter((asked.value if op.f == "cas" else op.value) or ()), None)
+            shown: list[Scalar] = (asked.value if op.f == "cas" else op.value) or []
+            value = next(iter(shown), None)
             is_written, is_early = (op.key, value) in written, asked.index < changed.get(op.key, NEVER)
             if value is None and not is_written:
                 return Initial()

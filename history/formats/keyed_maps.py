@@ -1,12 +1,12 @@
 """Reads values that name their key in a map, such as `{:key "a" :value 1}`."""
 
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from sunder.history.formats.data_types import DATA_TYPES
-from sunder.history.formats.events import Events
+from sunder.history.formats.events import Events, filled_fields, scalar
 from sunder.history.formats.notations import keep_version
 
-_KEYS = ("key", "k", "id")
+_KEYS = ("key", "k")
 _VALUES = ("value", "val", "v")
 _EXPECTED = ("old", "from", "expect", "expected", "prev", "compare")
 _NEW = ("new", "to", *_VALUES)
@@ -19,13 +19,19 @@ _OPERATIONS = {
 Map = dict[Any, Any]
 
 
-def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
-    """Moves the keys out of the values, if all requests are such maps. Otherwise, changes nothing.
+class _Parts(NamedTuple):
+    key: Any
+    value: Any
+    rest: Map
 
-    The key is in the fields that all reads fill in. If reads ask for nothing, it is in a field such as `key`. The value is
-    in the remaining field. Adds what else the answers contain to `dropped`.
+
+def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
+    """Moves the keys out of the values, if all changes are such maps. Otherwise, changes nothing.
+
+    The key is in the fields that reads ask for. If they ask for nothing, it is in a field such as `key`. The value is in
+    the remaining field. Adds what else the answers contain to `dropped`.
     """
-    reads: list[Map] = []
+    reads: list[Any] = []
     writes: list[tuple[str, Map]] = []
     for row in events.clients():
         f, value = _OPERATIONS.get(events.f[row]), events.value[row]
@@ -33,49 +39,61 @@ def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
             return
         if events.type[row] != "invoke":
             continue
-        if f == "get" and isinstance(value, dict | None):
-            reads.append(cast("Map", value or {}))
+        if f == "get" and not isinstance(value, list):
+            reads.append(value)
         elif isinstance(value, dict):
             writes.append((f, cast("Map", value)))
         else:
             return
-    if not writes or not (key := _find_key(reads, writes)):
+    key = _find_key(reads, writes) if writes else []
+    if not key or all(len(each) == len(key) for _, each in writes):
         return
-    changed: dict[int, tuple[Any, Any, Map]] = {}
-    for row in events.clients():
-        if isinstance(value := events.value[row], dict):
-            whole = cast("Map", value)
-            rest = {name: each for name, each in whole.items() if name not in key}
-            f = _OPERATIONS[events.f[row]]
-            fields = _find_value(f, rest)
-            if fields is None and events.type[row] == ("ok" if f == "get" else "invoke"):
-                return
-            parts = [rest.pop(name) for name in fields or ()]
-            changed[row] = _single([whole.get(name) for name in key]), _single(parts), rest
-    for row, (name, value, rest) in changed.items():
+    sent = {name for _, each in writes for name in each}
+    parts = {row: _split(events, row, key, sent) for row in events.clients()}
+    if None in parts.values():
+        return
+    for row, (name, value, rest) in cast("dict[int, _Parts]", parts).items():
         events.value[row] = value
         if name is not None:
             events.more.setdefault(row, {})["key"] = name
         keep_version(events, row, rest, dropped)
+        # A field such as `:applied false` may say that the change was refused.
+        is_change = events.type[row] == "ok" and _OPERATIONS[events.f[row]] != "get"
+        if is_change and any(each is False and field not in sent for field, each in rest.items()):
+            events.type[row] = "info"
     _copy_keys_to_requests(events)
 
 
-def _find_key(reads: list[Map], writes: list[tuple[str, Map]]) -> list[Any]:
+def _find_key(reads: list[Any], writes: list[tuple[str, Map]]) -> list[Any]:
     """Returns the fields that name the key, or nothing if the maps have another meaning."""
     common = [name for name in writes[0][1] if all(each.get(name) is not None for _, each in writes)]
-    if any(reads):
-        key = [name for name in common if all(each.get(name) is not None for each in reads)]
-        key = [name for name in key if name in _KEYS][:1] or key
-    else:
-        # Without a key in the reads, a map may also be the value of a register, or an element of a set.
-        key = [name for name in common if name in _KEYS][:1]
-        if not all(f != "add" and any(name in _VALUES for name in each) for f, each in writes if f != "cas"):
-            return []
-    has_values = any(len(each) > len(key) for _, each in writes)
-    return key if has_values else []
+    if any(map(filled_fields, reads)):
+        key = [name for name in common if all(name in filled_fields(each) for each in reads)]
+        return [name for name in (*_KEYS, "id") if name in key][:1] or key
+    if bare := {scalar(each) for each in reads if not isinstance(each, dict | None)}:
+        key = [name for name in common if any(scalar(each[name]) in bare for _, each in writes)]
+        return [name for name in (*_KEYS, *key) if name in common and name not in _VALUES][:1]
+    # Without a key in the reads, a map may also be the value of a register, or an element of a set.
+    has_values = all(f != "add" and each.keys() & _VALUES for f, each in writes if f not in ("cas", "delete"))
+    return [name for name in _KEYS if name in common and has_values][:1]
 
 
-def _find_value(f: str, rest: Map) -> list[Any] | None:
+def _split(events: Events, row: int, key: list[Any], sent: set[Any]) -> _Parts | None:
+    """Splits the value of an event. Returns None if this is unclear. `sent` has the fields of all changes."""
+    f, kind, value = _OPERATIONS[events.f[row]], events.type[row], events.value[row]
+    if not isinstance(value, dict):
+        return _Parts(value, None, {}) if kind == "invoke" else _Parts(None, value, {})
+    whole = cast("Map", value)
+    rest = {name: each for name, each in whole.items() if name not in key}
+    flags = {name for name, each in rest.items() if isinstance(each, bool) and name not in sent}
+    fields = _find_value(f, [name for name in rest if name not in flags])
+    if fields is None and kind == ("ok" if f == "get" else "invoke"):
+        return None
+    content = _single([rest.pop(name) for name in fields or ()])
+    return _Parts(_single([whole.get(name) for name in key]), content, rest)
+
+
+def _find_value(f: str, rest: list[Any]) -> list[Any] | None:
     """Returns the fields that contain the value: none, one, or two for a cas. Returns None if this is unclear."""
     if f == "cas" and len(rest) > 1:
         both = [next((name for name in names if name in rest), None) for names in (_EXPECTED, _NEW)]

@@ -121,7 +121,7 @@ SCHEDULE: dict[str, Any] = {
         ),
         (
             {"config": {**SCHEDULE["config"], "store_path": "/tmp/out"}},
-            "unknown option of dynamo 'store_path'",
+            "unknown key in its config 'store_path'",
         ),
         ({"end": 10**15}, "was stopped after 1 s, so it has no verdict: raise --time"),
     ],

@@ -155,7 +155,7 @@ def _described(path: Path, result: Checked, options: FormatOptions, allowed: Res
         model=read.model,
         took=read.message + remedy,
         verdict=result.verdict,
-        message=result.message if result.checks else f"{result.verdict}: {read.message}",
+        message=result.message,
         results={v.checker: v for v in result.checks},
         obligations=result.obligations,
         seconds=allowed.spent,

@@ -114,7 +114,7 @@ def _value(written: str) -> str:
         return "nil"
 
 
-_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": EDN, "rewritten": rewritten}
+_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": EDN}
 
 FORMATS = (
     Format(
@@ -124,8 +124,11 @@ FORMATS = (
         nil_reads="nothing",
         failed_cas="observes",
         initial=None,
-        **_LOG | {"rewritten": partial(rewritten, failed_cas_observes=True)},
+        rewritten=partial(rewritten, failed_cas_observes=True),
+        **_LOG,
     ),
-    Format("jepsen-log", "a Jepsen log", looks_logged, **_LOG),
-    Format("jepsen-txt", "a Jepsen history.txt", looks_plain, stored="history.txt", **_LOG),
+    Format("jepsen-log", "a Jepsen log", looks_logged, rewritten=rewritten, **_LOG),
+    Format(
+        "jepsen-txt", "a Jepsen history.txt", looks_plain, stored="history.txt", rewritten=rewritten, **_LOG
+    ),
 )

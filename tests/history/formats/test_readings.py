@@ -44,6 +44,8 @@ def read(answer: Any, asked: Any = None) -> Call:
         ("k", "v", {"k": "a", "v": None}),
         ("account", "balance", {"account": "a"}),
         ("key", "val", None),
+        ("key", "value", {"key": None, "value": None}),
+        ("register", "value", "a"),
     ],
 )
 def test_a_map_may_name_the_key_and_the_value(key: str, value: str, asked: Any) -> None:
@@ -57,6 +59,13 @@ def test_a_cas_may_name_its_key_in_a_map(change: dict[str, Any]) -> None:
     cas = {"key": 7, **change}
     calls = [write({"key": 7, "value": 1}), ("cas", cas, cas)]
     assert [sunder.check(events(*calls, read(n, {"key": 7}))).verdict for n in (2, 1)] == ["valid", "invalid"]
+
+
+def test_a_flag_in_an_answer_is_no_value() -> None:
+    one, cas = {"key": "a", "value": 1}, {"key": "a", "from": 5, "to": 2}
+    missing = read({"key": "b", "found": False}, {"key": "b"})
+    calls = [write(one), ("cas", cas, {**cas, "applied": False}), missing, read(one, {"key": "a"})]
+    assert sunder.check(events(*calls)).verdict == "valid"
 
 
 def test_maps_whose_value_is_unclear_accuse_nobody() -> None:
@@ -100,6 +109,7 @@ def test_one_option_says_what_operations_mean(tmp_path: Path, last: list[int], c
         printed(["check", str(file)], exits.UNKNOWN).out.split()
     )
     printed(["check", "--operations", "sum=read,:init=ignore", str(file)], code)
+    assert "--operations" in sunder.check(events(*calls)).message
     result = sunder.check(events(*calls), operations={"sum": "read", "init": "ignore"})
     assert "the operation :init" in result.checks[0].not_judged
     assert "unknown operation 'raed'" in refused(["check", "--operations", "sum=raed", str(file)])

@@ -12,7 +12,7 @@ ALL = None
 """The argument of a read that returns all registers."""
 
 
-def verdict(*operations: tuple[str, Any, Any], **options: str) -> str:
+def verdict(*operations: tuple[str, Any, Any], **options: Any) -> str:
     """Judges operations that ran one after the other. Each has a name, an argument and an answer."""
     events = [
         {"process": 0, "type": kind, "f": f, "value": value}
