@@ -63,7 +63,7 @@ def judge_order(of: Object, level: Consistency, what: str) -> Judgement:
         found = search_order(of, STATES_MAX, level=level)
     if found.impossible is not None:
         calls = shrink(of, found.impossible, partial(search_order, level=level))
-        return Judgement(_explained(found.impossible, calls, level))
+        return Judgement(_explain_impossible_call(found.impossible, calls, level))
     if found.exhausted:
         return Judgement(
             None, f"the order of the operations on {what}, because too many orders are possible", True
@@ -71,7 +71,7 @@ def judge_order(of: Object, level: Consistency, what: str) -> Judgement:
     return Judgement(not_judged=not_judged_unless_linearizable(f"stale reads of {what}"))
 
 
-def _explained(impossible: Call, calls: list[Call], level: Consistency) -> Anomaly:
+def _explain_impossible_call(impossible: Call, calls: list[Call], level: Consistency) -> Anomaly:
     op = impossible.op
     where = "" if op.key is None else f" of {op.key}"
     real_time = "" if level != "linearizable" else " in real time"

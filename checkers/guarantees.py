@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.isolation_levels import Guarantee as Isolation
-from sunder.checkers.verdict import guaranteed
+from sunder.checkers.verdict import get_guarantee_options
 from sunder.history.history import History, Operation
 
 T = TypeVar("T")
@@ -258,7 +258,7 @@ def usual_guarantee(checker: str) -> Any:
 
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:
     """Returns the guarantee that a checker judges. Options that the header does not declare have their default values."""
-    return msgspec.convert(guaranteed(history, checker), kind)
+    return msgspec.convert(get_guarantee_options(history, checker), kind)
 
 
 def malformed_guarantee(history: History, checker: str) -> str:

@@ -107,7 +107,7 @@ class Guarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 DEFAULT = Guarantee()
 
 
-def guaranteed(history: History) -> Guarantee:
+def read_guarantee(history: History) -> Guarantee:
     given = history.header.guarantees.get("transactions")
     return (
         Guarantee(given)

@@ -146,11 +146,15 @@ def decide(
     names += [name for v in by_checker.values() if v.judged for name in _added_by(v, names)]
     found = [_outcome(name, by_checker.get(checker_of(name)), waived) for name in dict.fromkeys(names)]
     if failure:
-        found = [each if _is_own_alarm(each, by_checker) else _doubted(each, failure) for each in found]
+        found = [
+            each if _is_own_alarm(each, by_checker) else _reopen_obligation(each, failure) for each in found
+        ]
     if unhealed := next((o for o in found if o.name.startswith("heal:") and o.status is Status.OPEN), None):
         cause = f"{unhealed.name} is open"
-        found = [_doubted(each, cause) if each.name in NEED_RECOVERY else each for each in found]
-    checks = sorted((_counted(each, found, failed=bool(failure)) for each in verdicts), key=_importance)
+        found = [_reopen_obligation(each, cause) if each.name in NEED_RECOVERY else each for each in found]
+    checks = sorted(
+        (_mark_if_judged(each, found, failed=bool(failure)) for each in verdicts), key=_importance
+    )
     verdict, message = _conclusion(checks, found)
     return Decision(
         verdict=verdict, message=f"{verdict}: {message}", checks=tuple(checks), obligations=tuple(found)
@@ -214,14 +218,14 @@ def _is_own_alarm(obligation: Obligation, verdicts: Mapping[str, Verdict]) -> bo
     return any(each.obligation == obligation.name and each.trace for each in anomalies)
 
 
-def _doubted(obligation: Obligation, cause: str) -> Obligation:
+def _reopen_obligation(obligation: Obligation, cause: str) -> Obligation:
     """Opens a broken obligation again, because sunder may have broken it, and not the database."""
     if obligation.status is not Status.BROKEN:
         return obligation
     return replace(obligation, status=Status.OPEN, text=f"{cause}, which may explain this: {obligation.text}")
 
 
-def _counted(verdict: Verdict, found: Sequence[Obligation], *, failed: bool) -> Verdict:
+def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bool) -> Verdict:
     """Marks a checker's verdict as judged if it counts, and as a measurement if it does not."""
     own = [each for each in found if each.checker == verdict.checker and each.status is not Status.WAIVED]
     if verdict.valid is not Valid.INVALID:

@@ -27,21 +27,21 @@ class Stage(msgspec.Struct, frozen=True):
         """Returns the ids that a node holds for a key as a home replica."""
         return list(self.replicas[node].value.get(key) or ())
 
-    def deleted(self, node: str, key: Any) -> bool:
+    def has_tombstone(self, node: str, key: Any) -> bool:
         """Whether a node holds a tombstone for a key."""
         return key in (self.replicas[node].meta.get("deleted") or ())
 
 
 def stage(history: History, name: str) -> Stage:
     return Stage(
-        {o.node: o for o in history.observed("replica", name) if o.node is not None},
-        {o.node: o for o in history.observed("hints", name) if o.node is not None},
+        {o.node: o for o in history.select_observations("replica", name) if o.node is not None},
+        {o.node: o for o in history.select_observations("hints", name) if o.node is not None},
     )
 
 
-def homes(history: History) -> dict[Any, list[str]]:
+def find_home_replicas(history: History) -> dict[Any, list[str]]:
     """Returns the home replicas of each key, as last observed."""
-    seen = history.observed("homes")
+    seen = history.select_observations("homes")
     return dict(seen[-1].value) if seen else {}
 
 

@@ -182,7 +182,7 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
         ]
         minimal = minimise_witnesses(history, ordered, [CHECKERS[name]() for name in wanted])
         verdicts = [
-            damage.explained(history, v, again, original) if (again := judge(v)) else v
+            damage.explain_damage(history, v, again, original) if (again := judge(v)) else v
             for v, original in zip(minimal, verdicts, strict=True)
         ]
     return dict(zip(wanted, verdicts, strict=True))

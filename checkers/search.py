@@ -59,7 +59,7 @@ class Object:
         """Returns the states that may follow a call. There are none if its result is impossible in this state."""
         raise NotImplementedError
 
-    def ended(self, possible: set[Configuration], call: Call) -> set[Configuration]:
+    def end_call(self, possible: set[Configuration], call: Call) -> set[Configuration]:
         """Returns the configurations that are still possible after a call has ended. Most objects return `possible`
         unchanged, because the call had already taken effect."""
         return possible
@@ -161,7 +161,7 @@ class _Search:
                 if not alike:
                     del self._writes[id(each.kind)]
             free.append(each.bit)
-            self._configurations = self._of.ended(self._configurations, call)
+            self._configurations = self._of.end_call(self._configurations, call)
         return Result(visited=self._visited, states=frozenset(state for state, _ in self._configurations))
 
     def _begin(self, call: Call, bit: int) -> _Running:

@@ -84,7 +84,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """What a history shows about one obligation (checkers/obligations.py). Make it with `met` or `unmet`."""
+    """What a history shows about one obligation (checkers/obligations.py). Make it with `mark_met` or `mark_unmet`."""
 
     obligation: str
     is_met: bool
@@ -92,12 +92,12 @@ class Proof(msgspec.Struct, frozen=True):
     """What proves the obligation, or why it is still open."""
 
 
-def met(obligation: str, evidence: str) -> Proof:
+def mark_met(obligation: str, evidence: str) -> Proof:
     """Says that the history proves an obligation. `evidence` says what was seen."""
     return Proof(obligation, True, evidence)
 
 
-def unmet(obligation: str, reason: str) -> Proof:
+def mark_unmet(obligation: str, reason: str) -> Proof:
     """Says that the history neither proves nor breaks an obligation. `reason` says what is missing."""
     return Proof(obligation, False, readable(reason))
 
@@ -181,7 +181,7 @@ def is_guaranteed(history: History, checker: str) -> bool:
     return bool(history.header.guarantees.get(checker))
 
 
-def guaranteed(history: History, checker: str) -> dict[str, Any]:
+def get_guarantee_options(history: History, checker: str) -> dict[str, Any]:
     """Returns the options of a guarantee, or an empty dict if there are none."""
     given = history.header.guarantees.get(checker)
     return cast("dict[str, Any]", given) if isinstance(given, dict) else {}
@@ -212,7 +212,7 @@ def readable(message: str) -> str:
     return message
 
 
-def untested(*, read: object, changed: object) -> str:
+def explain_untested(*, read: object, changed: object) -> str:
     """Says why a history tested nothing, or returns "" if it tested something.
 
     `changed` must be true if a write succeeded on an object that clients read, or if a read shows the effect of a
@@ -233,24 +233,24 @@ def how_often(count: int) -> str:
     return {1: "once", 2: "twice"}.get(count, f"{count} times")
 
 
-def capped(name: str, items: Sequence[Any]) -> dict[str, Any]:
+def cap_list(name: str, items: Sequence[Any]) -> dict[str, Any]:
     """Returns a list for the evidence, with at most ANOMALIES_MAX entries. If the list is cut, also returns its full length.
 
-    >>> capped("lost", [7, 8]), capped("lost", range(30))["lost_count"]
+    >>> cap_list("lost", [7, 8]), cap_list("lost", range(30))["lost_count"]
     ({'lost': [7, 8]}, 30)
     """
     shown = {name: list(items[:ANOMALIES_MAX])}
     return {**shown, f"{name}_count": len(items)} if len(items) > ANOMALIES_MAX else shown
 
 
-def _described(anomaly: Anomaly) -> Anomaly:
+def _keep_anomaly(anomaly: Anomaly) -> Anomaly:
     return anomaly
 
 
-def shown(anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[T]:
+def select_shown(anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[T]:
     """Returns the first ANOMALIES_MAX anomalies, with at least one of each kind.
 
-    >>> shown([*["lost"] * 30, "phantom"], str)[-2:]
+    >>> select_shown([*["lost"] * 30, "phantom"], str)[-2:]
     ['lost', 'phantom']
     """
     first = {kind(each): i for i, each in reversed([*enumerate(anomalies)])}
@@ -276,11 +276,11 @@ class Findings:
 
     def include(self, anomalies: Iterable[Anomaly]) -> None:
         for each in anomalies:
-            self.add(each.kind, each.witness, _described, each)
+            self.add(each.kind, each.witness, _keep_anomaly, each)
 
     def _drop(self) -> None:
         in_order = sorted(self._kept, key=lambda each: each[0])
-        self._kept = shown(in_order, lambda each: self.rank[each[0][1]])
+        self._kept = select_shown(in_order, lambda each: self.rank[each[0][1]])
 
     def worst(self) -> list[Anomaly]:
         self._drop()
@@ -316,7 +316,7 @@ def conclude(
         if rank
         else sorted(anomalies, key=lambda a: a.kind not in LOST)
     )
-    described = tuple(shown(anomalies, attrgetter("kind", "obligation")))
+    described = tuple(select_shown(anomalies, attrgetter("kind", "obligation")))
     kinds = kinds or Counter(a.kind for a in anomalies)
     more = kinds.total() - len(described)
     found: dict[str, Any] = {**(msgspec.to_builtins(counts) if counts else {}), **(evidence or {})}
@@ -325,7 +325,7 @@ def conclude(
     elif kinds:
         found["kinds"] = dict(kinds)
     if not isinstance(undecided, str):
-        found |= capped("undecided", undecided)
+        found |= cap_list("undecided", undecided)
         undecided = "".join(undecided[:1]) + and_more(len(undecided) - 1)
     proofs = tuple(proofs)
     undecided = undecided or next((each.text for each in proofs if not each.is_met), "")

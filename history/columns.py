@@ -157,13 +157,13 @@ def columns(events: Iterable[Op]) -> Columns:
         raise NoColumns("a value is not an id")
 
     try:
-        return _built(events, integer)
+        return _build_columns(events, integer)
     except NoColumns:
-        found = _built(events, code)
+        found = _build_columns(events, code)
         return msgspec.structs.replace(found, ids=tuple(codes))
 
 
-def _built(events: Iterable[Op], number: Callable[[Any], int]) -> Columns:
+def _build_columns(events: Iterable[Op], number: Callable[[Any], int]) -> Columns:
     """Builds columns. `number` returns the integer that represents an id."""
     asked, done, shown = array("q"), array("q"), array("q")
     """The columns _ASKED of each operation, the columns _DONE of each completion, and the ids in all answers."""
@@ -233,7 +233,7 @@ def _built(events: Iterable[Op], number: Callable[[Any], int]) -> Columns:
 
 
 def _arrays(asked: array[int], done: array[int], shown: array[int]) -> dict[str, Any]:
-    """Returns the arrays of the columns. `_built` explains the arguments."""
+    """Returns the arrays of the columns. `_build_columns` explains the arguments."""
     found: dict[str, Int64] = dict(
         zip(_ASKED, np.array(asked, np.int64).reshape(-1, len(_ASKED)).T, strict=True)
     )

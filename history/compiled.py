@@ -70,7 +70,9 @@ UNCACHED = "compiled code cannot be cached, so every command will compile it aga
 
 def worthwhile(events: int) -> bool:
     """Whether compiled kernels save CPU time for a history of this size, even if they must be compiled first."""
-    return events >= KERNEL_EVENTS_MIN and (events * PLAIN_SECONDS_PER_EVENT > COMPILING_SECONDS or cached())
+    return events >= KERNEL_EVENTS_MIN and (
+        events * PLAIN_SECONDS_PER_EVENT > COMPILING_SECONDS or has_cached_kernels()
+    )
 
 
 def lines_in(text: bytes | mmap, begin: int, end: int) -> int:
@@ -86,7 +88,7 @@ def worthwhile_for(text: bytes | mmap, begin: int = 0) -> bool:
     return worthwhile(events * (TRANSACTION_EVENTS if has_transactions else 1))
 
 
-def cached() -> bool:
+def has_cached_kernels() -> bool:
     """Whether the cache has any kernel. This is the case if a large history was judged on this machine before."""
     folder = _cache_directory()
     return folder is not None and any(folder.glob("*/*.nbi"))

@@ -302,20 +302,20 @@ class _Chosen(msgspec.Struct, frozen=True):
         return _Chosen(gen, self.choose, self.follow, self.number + 1, writes)
 
 
-def chosen(gen: Generator, choose: Choose, follow: Follow) -> Generator:
+def choose_operations(gen: Generator, choose: Choose, follow: Follow) -> Generator:
     """Lets `choose` decide which kind of operation comes next. Skips all other operations of `gen`.
 
     Pauses between operations stay as they are.
     """
     if isinstance(gen, _Stagger):
-        return _Stagger(gen.interval_ns, chosen(gen.gen, choose, follow), gen.number, gen.due)
+        return _Stagger(gen.interval_ns, choose_operations(gen.gen, choose, follow), gen.number, gen.due)
     return _Chosen(gen, choose, follow)
 
 
-def skipped(gen: Generator, count: int) -> Generator | None:
+def skip_operations(gen: Generator, count: int) -> Generator | None:
     """Returns the generator without its first `count` operations, or None if this type of generator can't skip any.
 
-    >>> later = skipped(stagger(0, fn("load", lambda ctx, i: Ask("put", "x", i))), 1_000_000)
+    >>> later = skip_operations(stagger(0, fn("load", lambda ctx, i: Ask("put", "x", i))), 1_000_000)
     >>> next(sequence(later, draws(1))).value
     1000000
     """
@@ -323,7 +323,7 @@ def skipped(gen: Generator, count: int) -> Generator | None:
         case _Fn():
             return _Fn(gen.name, gen.make, gen.made + count)
         case _Stagger():
-            rest = skipped(gen.gen, count)
+            rest = skip_operations(gen.gen, count)
             return None if rest is None else _Stagger(gen.interval_ns, rest, gen.number + count)
         case _:
             return None

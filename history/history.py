@@ -136,7 +136,7 @@ class History:
     @cached_property
     def operations(self) -> tuple[Operation, ...]:
         """All operations in the order of invocation. Raises Malformed if a completion has no invocation."""
-        return paired(self.events)
+        return pair_events(self.events)
 
     @cached_property
     def client(self) -> tuple[Operation, ...]:
@@ -186,7 +186,7 @@ class History:
             found.setdefault(op.key, []).append(op)
         return found
 
-    def observed(self, f: str, stage: str | None = None) -> list[Operation]:
+    def select_observations(self, f: str, stage: str | None = None) -> list[Operation]:
         """Returns the observations of the kind `f`. If `stage` is given, returns only observations from this stage."""
         return [o for o in self.observations if o.f == f and (stage is None or o.meta.get("stage") == stage)]
 
@@ -234,7 +234,7 @@ class History:
             self._results[compute] = compute(self)
         return self._results[compute]
 
-    def known(self, compute: Callable[[History], T], result: T) -> None:
+    def store_result(self, compute: Callable[[History], T], result: T) -> None:
         """Stores a result that is already known. `once(compute)` then returns it without computing it."""
         self._results[compute] = result
 
@@ -285,11 +285,11 @@ class _Part(History):
         return False
 
 
-def paired(events: Iterable[Op]) -> tuple[Operation, ...]:
+def pair_events(events: Iterable[Op]) -> tuple[Operation, ...]:
     """Pairs each invocation with its completion. Raises Malformed if a completion has no invocation."""
     invoked: list[tuple[Op, Op | None]] = []
     completion_of: dict[int, Op] = {}
-    for event, other in matched(events):
+    for event, other in match_events(events):
         if event.type == "invoke":
             invoked.append((event, other))
         elif other is not None:
@@ -300,7 +300,7 @@ def paired(events: Iterable[Op]) -> tuple[Operation, ...]:
     )
 
 
-def matched(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
+def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
     """Yields (event, other event). For a completion, the other event is its invocation. For an invocation inside a
     larger operation, it is the invocation of that operation. In all other cases, it is None. Raises Malformed if a
     completion has no invocation."""

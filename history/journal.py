@@ -12,14 +12,14 @@ from typing import BinaryIO
 import msgspec
 
 from sunder.history import compiled
-from sunder.history.history import History, Malformed, matched
+from sunder.history.history import History, Malformed, match_events
 from sunder.history.limits import (
     COMPRESSED,
     describe_other_version,
     printable,
     read_limited,
     regular,
-    unpacked,
+    unpack_body,
     unreadable,
 )
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
@@ -111,16 +111,16 @@ def read_journal(source: str | Path | bytes, progress: Progress = lambda share: 
     """
     name = "the given bytes" if isinstance(source, bytes) else printable(str(source))
     try:
-        header, begin, text = _opened(source)
+        header, begin, text = _open_journal(source)
         return _history(header, text, begin, progress)
     except Malformed as problem:
         raise Malformed(f"{name}: {problem}") from None
 
 
-def _opened(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
+def _open_journal(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
     """Returns the journal's header, the position after the header, and the whole journal."""
     if isinstance(source, bytes):
-        source = unpacked(source)
+        source = unpack_body(source)
         first = source[: source.find(b"\n") + 1] or source
         return _header(first), len(first), source
     path = Path(source)
@@ -132,8 +132,8 @@ def _opened(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
         with regular(path) as file:
             first = file.readline(HEADER_BYTES_MAX + 1)
             if first.startswith(COMPRESSED):
-                return _opened(read_limited(path))
-            return _header(first), len(first), _mapped(file) or first + file.read()
+                return _open_journal(read_limited(path))
+            return _header(first), len(first), _map_file(file) or first + file.read()
     except (OSError, ValueError) as problem:
         raise unreadable(problem) from None
 
@@ -148,11 +148,11 @@ def _header(line: bytes) -> Header:
         if kind.format == FORMAT and kind.version is not None:
             raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:
-        reason = f"line 1: {said(problem)}" if line.strip() else "line 1 is empty"
+        reason = f"line 1: {describe_decoding_error(problem)}" if line.strip() else "line 1 is empty"
     raise Malformed(f"this is not a history written by sunder ({reason}); use the history.jsonl of a run")
 
 
-def _mapped(file: BinaryIO) -> mmap | None:
+def _map_file(file: BinaryIO) -> mmap | None:
     """Maps a file into memory.
 
     Returns None if the file is small, or if it cannot be mapped. For example, a pipe cannot be mapped.
@@ -193,7 +193,7 @@ UNDECODABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueEr
 nested brackets, and integers with too many digits."""
 
 
-def said(problem: Exception) -> str:
+def describe_decoding_error(problem: Exception) -> str:
     """Returns a decoder's error message as a single line."""
     return " ".join(str(problem).split())[:200]
 
@@ -217,7 +217,7 @@ def read_events(
     Raises Malformed if a line is invalid or misplaced.
     """
     starts = array("q", [begin])
-    events = (op for op, _ in matched(_events(text, starts, end, progress)))
+    events = (op for op, _ in match_events(_events(text, starts, end, progress)))
     if not large:
         return History(header, events)
     kept = tuple(op for op in events if op.process in (NEMESIS, PROBE))
@@ -235,7 +235,7 @@ def _events(
         while starts[-1] < end and len(starts) - 1 - first < CHUNK_LINES:
             after = text.find(b"\n", starts[-1], end)
             starts.append(after + 1 if after >= 0 else end)
-        for index, op in enumerate(_decoded(text[starts[first] : starts[-1]], first), start=first):
+        for index, op in enumerate(_decode_events(text[starts[first] : starts[-1]], first), start=first):
             if op.index < 0:
                 raise Malformed(f'line {index + 2}: the event has no index; add "index": {index}')
             if op.index != index:
@@ -251,7 +251,7 @@ def _events(
         progress((starts[-1] - begin) / (end - begin))
 
 
-def _decoded(text: bytes, first: int) -> list[Op]:
+def _decode_events(text: bytes, first: int) -> list[Op]:
     """Decodes one event from each line. `first` is the index of the first event."""
     lines = text.removesuffix(b"\n").split(b"\n")
     try:
@@ -266,6 +266,6 @@ def _decoded(text: bytes, first: int) -> list[Op]:
             found.append(_OP.decode(line))
         except UNDECODABLE as problem:
             raise Malformed(
-                f"line {number}: this is not an event ({said(problem)}); use an intact copy"
+                f"line {number}: this is not an event ({describe_decoding_error(problem)}); use an intact copy"
             ) from None
     return found

@@ -75,7 +75,7 @@ def read_limited(path: Path, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
         # Read everything at once, because this avoids a copy. Ask for one byte more than expected, to notice the end
         # of the file.
         expected = os.fstat(file.fileno()).st_size
-        return unpacked(bounded(file, bytes_max, min(expected, bytes_max) + 1), bytes_max)
+        return unpack_body(read_bounded(file, bytes_max, min(expected, bytes_max) + 1), bytes_max)
 
 
 def unreadable(problem: OSError | ValueError) -> Malformed:
@@ -91,7 +91,7 @@ def describe_other_version(found: int, readable: int) -> str:
     )
 
 
-def stored(path: Path, bytes_max: int = STORED_BYTES_MAX) -> bytes:
+def read_stored_file(path: Path, bytes_max: int = STORED_BYTES_MAX) -> bytes:
     """Reads a file of a saved run. Raises OSError if it is too large, a link, or not an ordinary file.
 
     Such files are refused because the folder may come from an untrusted source. For example, a link could lead to a
@@ -111,23 +111,23 @@ def head(path: Path, count: int) -> bytes:
             return begin
         file.seek(0)
         try:
-            with _uncompressed(file, begin) as inner:
+            with _open_compressed(file, begin) as inner:
                 return inner.read(count)
-        except _damaged():
+        except _list_damage_errors():
             return b""
 
 
-def _uncompressed(file: BinaryIO, begin: bytes) -> Any:
+def _open_compressed(file: BinaryIO, begin: bytes) -> Any:
     module = next(name for mark, name in _OPENED_BY.items() if begin.startswith(mark))
     return import_module(module).open(file)
 
 
-def _damaged() -> tuple[type[Exception], ...]:
+def _list_damage_errors() -> tuple[type[Exception], ...]:
     """Returns the exceptions that damaged compressed files cause."""
     return OSError, EOFError, import_module("zlib").error, import_module("lzma").LZMAError
 
 
-def bounded(stream: BinaryIO, bytes_max: int, chunk_bytes: int = CHUNK_BYTES) -> bytes:
+def read_bounded(stream: BinaryIO, bytes_max: int, chunk_bytes: int = CHUNK_BYTES) -> bytes:
     """Reads a stream to its end, even if it has no known size. Raises Malformed after more than `bytes_max` bytes."""
     chunks: list[bytes] = []
     left = bytes_max
@@ -141,7 +141,7 @@ def bounded(stream: BinaryIO, bytes_max: int, chunk_bytes: int = CHUNK_BYTES) ->
     return b"".join(chunks)
 
 
-def unpacked(body: bytes, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
+def unpack_body(body: bytes, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
     """Unpacks the content of a compressed file, and returns all other content unchanged.
 
     Raises Malformed if the content is damaged, compressed twice, or larger than `bytes_max` bytes after unpacking.
@@ -151,9 +151,9 @@ def unpacked(body: bytes, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
     if not body.startswith(COMPRESSED):
         return body
     try:
-        with _uncompressed(io.BytesIO(body), body) as file:
-            inner = bounded(file, bytes_max)
-    except _damaged() as problem:
+        with _open_compressed(io.BytesIO(body), body) as file:
+            inner = read_bounded(file, bytes_max)
+    except _list_damage_errors() as problem:
         raise Malformed(f"the compressed file is damaged ({problem}); get another copy") from None
     if inner.startswith(COMPRESSED):
         raise Malformed("the file is compressed twice; unpack it first")

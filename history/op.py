@@ -72,7 +72,7 @@ class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     index: int = -1
     """Position in the history, from 0. This is the order of events."""
 
-    def completed(
+    def complete_as(
         self, type: Literal["ok", "fail", "info"], value: Any = None, *, error: str | None = None, **meta: Any
     ) -> Op:
         """Returns the completion of this invocation. The recorder sets its time and index."""

@@ -63,7 +63,7 @@ class Recorder:
             )
             while stack[-1].f != op.f:
                 inner = stack.pop()
-                self._record(inner.completed("info", error=f"still running when {op.f} ended"))
+                self._record(inner.complete_as("info", error=f"still running when {op.f} ended"))
         assert stack[-1].f == op.f, f"process {process} completes {op.f!r} while {stack[-1].f!r} is open"
         stack.pop()
         if not stack and isinstance(process, int):
@@ -84,7 +84,7 @@ class Recorder:
     ) -> None:
         """Records what the harness has found out about the system."""
         asked = self.invoke(Op(PROBE, "invoke", f, key, node=node))
-        self.complete(asked.completed("ok", value, **meta))
+        self.complete(asked.complete_as("ok", value, **meta))
 
     def begin(self, phase: str) -> None:
         """Records that a phase of the run begins."""
@@ -101,7 +101,7 @@ class Recorder:
         self._open.pop(process, None)
         self._retired.add(process)
 
-    def retired(self, process: Process) -> bool:
+    def is_retired(self, process: Process) -> bool:
         return process in self._retired
 
     def _record(self, op: Op) -> Op:

@@ -15,7 +15,7 @@ import msgspec
 
 from sunder.history import compiled
 from sunder.history.compiled import NoColumns
-from sunder.history.history import LARGE_EVENTS, History, Malformed, Operation, TooLarge, paired
+from sunder.history.history import LARGE_EVENTS, History, Malformed, Operation, TooLarge, pair_events
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ class Stored(History):
         if columns is not None:
             self.columns = columns
         self.harness_events = tuple(_with_shared_hints(harness_events))
-        self.harness_operations = paired(self.harness_events)
+        self.harness_operations = pair_events(self.harness_events)
 
     @property
     def large(self) -> bool:
@@ -141,7 +141,7 @@ class Stored(History):
     def client(self) -> tuple[Operation, ...]:
         self._check_memory(len(self.events))
         with without_gc():
-            return paired(event for event in self.events if event.process not in (NEMESIS, PROBE))
+            return pair_events(event for event in self.events if event.process not in (NEMESIS, PROBE))
 
     def _check_memory(self, events: int) -> None:
         """Raises TooLarge if this number of events would need more memory than allowed."""

@@ -69,11 +69,11 @@ def family(affects: Affects, color: str = "") -> Callable[[Chooser], Family]:
     docstring describe the family.
     """
 
-    def made(choose: Chooser) -> Family:
+    def make_family(choose: Chooser) -> Family:
         description = (choose.__doc__ or "").partition("\n")[0]
         return Family(choose.__name__.replace("_", "-"), description, affects, choose, color)
 
-    return made
+    return make_family
 
 
 def itself(links: tuple[Link, ...]) -> str:

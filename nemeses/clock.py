@@ -1,7 +1,7 @@
 """Clock faults: wall clocks that jump, drift, or jump back and forth."""
 
 from sunder.nemeses.base import Base, OfNodes, family
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 
 MILLION = 1_000_000
 
@@ -87,7 +87,7 @@ def drift(nodes: tuple[str, ...], draw: Draw, number: int) -> Drift:
     rates: dict[str, int] = {}
     for node in _some(nodes, draw, number):
         doublings = between(0, 9, draw, "drift-rate", number, node)
-        rates[node] = _signed(min(DRIFT_PPM_MAX, DRIFT_PPM_MIN << doublings), draw, number, node)
+        rates[node] = _draw_sign(min(DRIFT_PPM_MAX, DRIFT_PPM_MIN << doublings), draw, number, node)
     return Drift(rates)
 
 
@@ -101,13 +101,13 @@ def strobe(nodes: tuple[str, ...], draw: Draw, number: int) -> Strobe:
 def _some(nodes: tuple[str, ...], draw: Draw, number: int) -> tuple[str, ...]:
     """Chooses at least one node, but never all nodes, because only differences between clocks matter."""
     count = between(1, max(1, len(nodes) - 1), draw, "skew-count", number)
-    return tuple(sorted(shuffled(nodes, draw, "skew-nodes", number)[:count]))
+    return tuple(sorted(shuffle_items(nodes, draw, "skew-nodes", number)[:count]))
 
 
 def _size_ns(draw: Draw, number: int, node: str) -> int:
     doublings = between(0, 11, draw, "skew-size", number, node)
-    return _signed(min(SKEW_MS_MAX, SKEW_MS_MIN << doublings) * 1_000_000, draw, number, node)
+    return _draw_sign(min(SKEW_MS_MAX, SKEW_MS_MIN << doublings) * 1_000_000, draw, number, node)
 
 
-def _signed(size: int, draw: Draw, number: int, node: str) -> int:
+def _draw_sign(size: int, draw: Draw, number: int, node: str) -> int:
     return size if draw("skew-sign", number, node) % 2 else -size

@@ -3,7 +3,7 @@
 from typing import Literal
 
 from sunder.nemeses.base import Family, OfNodes
-from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.draw import Draw, shuffle_items
 
 Values = tuple[tuple[str, str | int | float | bool], ...]
 
@@ -48,6 +48,6 @@ def family(
             (option, choices[draw(name, option, number) % len(choices)])
             for option, choices in options.items()
         )
-        return Custom(shuffled(nodes, draw, name, number)[:1], name, values, instant)
+        return Custom(shuffle_items(nodes, draw, name, number)[:1], name, values, instant)
 
     return Family(name, description, affects, choose, color="custom", instant=instant)

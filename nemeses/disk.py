@@ -7,7 +7,7 @@ least one copy of every write survives.
 from typing import Literal
 
 from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.process import PowerLoss, Restart, some
 
 SLOWER_MIN, SLOWER_MAX = 5, 60
@@ -106,7 +106,7 @@ DiskFault = (
 
 
 def _one(nodes: tuple[str, ...], draw: Draw, what: str, number: int) -> tuple[str, ...]:
-    return shuffled(nodes, draw, what, number)[:1]
+    return shuffle_items(nodes, draw, what, number)[:1]
 
 
 def snapshot(fault: Rollback, interval_ns: int, draw: Draw, number: int) -> tuple[Snapshot, int]:

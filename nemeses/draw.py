@@ -6,7 +6,7 @@ Draw = Callable[..., int]
 """`draw(what, *identity)` returns 64 random bits that depend only on the seed and the arguments."""
 
 
-def shuffled(items: tuple[str, ...], draw: Draw, *identity: object) -> tuple[str, ...]:
+def shuffle_items(items: tuple[str, ...], draw: Draw, *identity: object) -> tuple[str, ...]:
     """Returns the items in a random order."""
     return tuple(sorted(items, key=lambda item: (draw(*identity, item), item)))
 

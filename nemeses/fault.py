@@ -157,7 +157,7 @@ DESTRUCTIVE = tuple(
 data survives it."""
 
 
-def made(heal: type[WorldHeal], nodes: tuple[str, ...]) -> Heal:
+def make_heal(heal: type[WorldHeal], nodes: tuple[str, ...]) -> Heal:
     """Creates a heal for these nodes. Some heals always affect all nodes."""
     return heal(nodes) if issubclass(heal, Resume | MendDisk | Restart) else heal()
 
@@ -166,7 +166,7 @@ def undo(fault: Disruption) -> Heal:
     """Returns the fault that heals this one."""
     if isinstance(fault, Custom):
         return EndCustom(fault.nodes, fault.family)
-    return made(fault.heal, getattr(fault, "nodes", ()))
+    return make_heal(fault.heal, getattr(fault, "nodes", ()))
 
 
 def healers(families: tuple[str, ...], nodes: tuple[str, ...]) -> list[Heal]:
@@ -178,4 +178,4 @@ def healers(families: tuple[str, ...], nodes: tuple[str, ...]) -> list[Heal]:
     # End network faults first, because they may keep a node from starting again.
     first = [each for each in custom if FAMILY[each.family].affects == "links"]
     rest = [each for each in custom if each not in first]
-    return [*first, *(made(heal, nodes) for heal in get_args(WorldHeal) if heal in needed), *rest]
+    return [*first, *(make_heal(heal, nodes) for heal in get_args(WorldHeal) if heal in needed), *rest]

@@ -1,7 +1,7 @@
 """Membership changes: nodes join the ring, leave it, or replace other nodes, while clients use the system."""
 
 from sunder.nemeses.base import Base, Family
-from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.draw import Draw, shuffle_items
 
 
 class SettleRing(Base, frozen=True, tag="settle-ring"):
@@ -65,8 +65,8 @@ def change(
         if not kinds:
             return None
         kind = kinds[draw("ring-change", turn) % len(kinds)]
-        leaving = shuffled(tuple(inside), draw, "ring-goes", turn)[0]
-        joining = shuffled(tuple(outside), draw, "ring-comes", turn)[0] if outside else ""
+        leaving = shuffle_items(tuple(inside), draw, "ring-goes", turn)[0]
+        joining = shuffle_items(tuple(outside), draw, "ring-comes", turn)[0] if outside else ""
         if kind == "join":
             made = Join(joining)
         elif kind == "leave":

@@ -6,7 +6,7 @@ Links delay, lose, duplicate or reorder packets, or have little bandwidth. Other
 from typing import Any
 
 from sunder.nemeses.base import Base, Link, family, itself
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 
 
 class RestoreLinks(Base, frozen=True, tag="restore-links"):
@@ -96,14 +96,14 @@ def network(nodes: tuple[str, ...], draw: Draw, number: int) -> Impair | ResetCo
     One fault in six breaks connections, and all other faults impair links.
     """
     where = WHERE[draw("impair-where", number) % len(WHERE)]
-    chosen = links(where, shuffled(nodes, draw, "impair-nodes", number))
+    chosen = links(where, shuffle_items(nodes, draw, "impair-nodes", number))
     if draw("impair-reset", number) % 6 == 0:
         return ResetConnections(chosen)
     kind = KINDS[draw("impair-kind", number) % len(KINDS)]
     parts: tuple[str, ...] = (kind,)
     if kind == "mixed":
         count = between(2, 4, draw, "impair-how-many", number)
-        parts = shuffled(KINDS[:-1], draw, "impair-parts", number)[:count]
+        parts = shuffle_items(KINDS[:-1], draw, "impair-parts", number)[:count]
     parameters: dict[str, Any] = {
         # Use floats for percentages, as schedules do. With integers, a replay would give a different history.
         name: (float if "percent" in name else int)(between(low, high, draw, what, number))

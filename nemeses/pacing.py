@@ -2,7 +2,7 @@
 
 In the simulator a fault takes effect immediately and a request takes a millisecond. Real nodes need a tenth of a second to be
 partitioned and half a second to start. So a put that ran during a partition in the simulator could run before
-the partition on real nodes. To prevent this, `ordered` makes each event wait for the events that had completed before
+the partition on real nodes. To prevent this, `order_schedule` makes each event wait for the events that had completed before
 it in the recorded run.
 """
 
@@ -17,35 +17,35 @@ import msgspec
 from sunder.history.generator import NEMESIS_THREAD
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
-from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, scheduled
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, select_scheduled_operations
 
 Event = TimedOp | TimedFault
 Matched = dict[int, list[tuple[Event, Operation]]]
 """Maps each thread to its scheduled events. Each event is paired with its operation in the history."""
 
 
-def ordered(schedule: Schedule, history: History) -> Schedule:
+def order_schedule(schedule: Schedule, history: History) -> Schedule:
     """Makes the events of a schedule wait for one another, so that they keep their order from `history`.
 
     A fault waits for all events that had completed before it began, and later events wait for the fault. A client
     operation also waits for earlier operations on the same key. If `history` does not belong to this schedule,
     nothing changes.
     """
-    matching = matched(schedule, history)
+    matching = match_schedule(schedule, history)
     if matching is None:
         return schedule
     after = {id(event): tuple(sorted(orders)) for event, orders in _predecessors(matching)}
-    return changed(schedule, lambda event: {"after": after[id(event)]})
+    return change_events(schedule, lambda event: {"after": after[id(event)]})
 
 
-def matched(schedule: Schedule, history: History) -> Matched | None:
+def match_schedule(schedule: Schedule, history: History) -> Matched | None:
     """Pairs each event of the schedule with its operation in the history.
 
     Returns None if the history does not belong to this schedule.
     """
     threads = schedule.threads()
     found: dict[int, list[Operation]] = {thread: [] for thread in threads}
-    for o in scheduled(history):
+    for o in select_scheduled_operations(history):
         thread = o.process % schedule.concurrency if isinstance(o.process, int) else NEMESIS_THREAD
         found[thread].append(o)
     if any(len(queue) != len(found[thread]) for thread, queue in threads.items()):
@@ -53,7 +53,7 @@ def matched(schedule: Schedule, history: History) -> Matched | None:
     return {thread: list(zip(queue, found[thread], strict=True)) for thread, queue in threads.items()}
 
 
-def reconnected(part: Schedule, whole: Schedule) -> Schedule:
+def reconnect_events(part: Schedule, whole: Schedule) -> Schedule:
     """Repairs the field `after` in a schedule from which events were removed.
 
     If event A waited for event B, and B was removed, A now waits for the last remaining event before B on B's thread.
@@ -72,10 +72,10 @@ def reconnected(part: Schedule, whole: Schedule) -> Schedule:
     def after(event: Event) -> dict[str, Any]:
         return {"after": tuple(dict.fromkeys(replacement[o] for o in event.after if o in replacement))}
 
-    return changed(part, after)
+    return change_events(part, after)
 
 
-def changed(schedule: Schedule, changes: Callable[[Event], dict[str, Any]]) -> Schedule:
+def change_events(schedule: Schedule, changes: Callable[[Event], dict[str, Any]]) -> Schedule:
     """Changes all events of a schedule. `changes` returns the new values of an event's fields."""
     replace = msgspec.structs.replace
     return replace(

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Literal
 
 from sunder.nemeses.base import Base, Link, family, itself
-from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.draw import Draw, shuffle_items
 
 
 class HealPartition(Base, frozen=True, tag="heal-partition"):
@@ -96,11 +96,11 @@ SHAPES = {
 }
 
 
-def shaped(shape: str, nodes: tuple[str, ...], first: tuple[str, ...] = ()) -> tuple[Link, ...]:
+def block_links(shape: str, nodes: tuple[str, ...], first: tuple[str, ...] = ()) -> tuple[Link, ...]:
     """Returns the links that a partition of this shape blocks. The order of `nodes` decides which nodes are
     separated, unless `first` names them.
 
-    >>> shaped("one-way", ("a", "b", "c"), ("c",))
+    >>> block_links("one-way", ("a", "b", "c"), ("c",))
     (('c', 'a'), ('c', 'b'))
     """
     rest = tuple(node for node in nodes if node not in first)
@@ -118,6 +118,6 @@ def partition(nodes: tuple[str, ...], draw: Draw, number: int) -> Partition:
     """Blocks traffic between nodes: halves, one isolated node, overlapping majorities, a bridge, or one direction only."""
     shapes = tuple(SHAPES) if len(nodes) > 3 else ("halves", "isolate", "one-way")
     shape = shapes[draw("shape", number) % len(shapes)]
-    mixed = shuffled(nodes, draw, "sides", number)
+    mixed = shuffle_items(nodes, draw, "sides", number)
     mode = "reject" if draw("mode", number) % 4 == 0 else "drop"
-    return Partition(shape, shaped(shape, mixed), mode)
+    return Partition(shape, block_links(shape, mixed), mode)

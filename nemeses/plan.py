@@ -9,7 +9,7 @@ import msgspec
 
 from sunder.nemeses import client, disk, membership, nemesis, partition, series
 from sunder.nemeses.custom import Custom
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
@@ -27,7 +27,7 @@ from sunder.nemeses.fault import (
 )
 from sunder.nemeses.nemesis import NEMESES
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolved
+from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolve_targets
 
 
 def budget(nodes: tuple[str, ...], w_min: int, draw: Draw, part: int = 0) -> tuple[str, ...]:
@@ -36,7 +36,7 @@ def budget(nodes: tuple[str, ...], w_min: int, draw: Draw, part: int = 0) -> tup
     Every write has at least `w_min` copies. Only `w_min - 1` nodes are chosen, so at least one copy survives. Before
     the next part begins, the run waits until all replicas agree. So the next part may affect other nodes.
     """
-    return shuffled(nodes, draw, "budget", *([part] if part else []))[: max(0, w_min - 1)]
+    return shuffle_items(nodes, draw, "budget", *([part] if part else []))[: max(0, w_min - 1)]
 
 
 PART_INTERVALS = 6
@@ -64,7 +64,7 @@ def swarm(families: tuple[str, ...], draw: Draw) -> dict[str, int]:
     """
     weights = {f: WEIGHTS[draw("swarm", f) % len(WEIGHTS)] for f in families}
     if families and not any(weights.values()):
-        weights[shuffled(families, draw, "swarm-only")[0]] = 1
+        weights[shuffle_items(families, draw, "swarm-only")[0]] = 1
     return {f: weight for f, weight in weights.items() if weight}
 
 
@@ -215,7 +215,7 @@ class _Strikes:
         """Returns random faults for one strike, in the order of their times."""
         draw, number, scope = self._draw, self.number, self._scope
         if name == "membership" and scope.rejoins:
-            node = shuffled(scope.nodes, draw, "ring-goes", number)[0]
+            node = shuffle_items(scope.nodes, draw, "ring-goes", number)[0]
             if scope.leader and draw("leader", number) % 2:
                 node = LEADER
             if draw("ring-change", number) % 3 == 0:
@@ -241,7 +241,7 @@ class _Strikes:
             disruption = choose(nodes, draw, number)
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
-            disruption = Partition("primaries", partition.shaped("isolate", nodes, (primaries_of(key),)))
+            disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))
         if scope.leader and name not in DESTRUCTIVE and nodes == scope.nodes:
             disruption = self._at_leader(disruption)
         faults = [TimedFault(0, disruption)]
@@ -267,12 +267,12 @@ class _Strikes:
         places = nodes_in(disruption)
         if not places or self._draw("leader", self.number) % 2:
             return disruption
-        return resolved(
+        return resolve_targets(
             disruption, {places[self._draw("leader-place", self.number) % len(places)]: (LEADER,)}
         )
 
 
-def continued(
+def continue_plan(
     planned: list[TimedFault], injected: int, other: list[TimedFault], at_ns: int
 ) -> list[TimedFault]:
     """Returns the plan of a run that began with the plan `planned`, and continues at `at_ns` with the plan `other`.
@@ -309,7 +309,7 @@ def creeping(nodes: tuple[str, ...], time_ns: int, interval_ns: int, draw: Draw)
     """
     events: list[TimedFault] = []
     at_ns = max(interval_ns // 4, time_ns - (len(nodes) + 1) * interval_ns)
-    for number, node in enumerate(shuffled(nodes, draw, "creep"), 1):
+    for number, node in enumerate(shuffle_items(nodes, draw, "creep"), 1):
         events.append(TimedFault(at_ns, disk.creep(node), 2 * number))
         events.append(TimedFault(at_ns + interval_ns // 8, MendDisk((node,)), 2 * number + 1))
         at_ns += interval_ns

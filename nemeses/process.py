@@ -1,7 +1,7 @@
 """Process faults: kill, stop, pause and power loss."""
 
 from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 
 
 class Restart(OfNodes, frozen=True, omit_defaults=True, tag="restart"):
@@ -67,7 +67,7 @@ def some(
     choice = draw(what + "-count", number) % 8
     minority = max(1, (len(nodes) - 1) // 2)
     count = 1 if choice < 4 else minority if choice < 7 or not all_too else len(nodes)
-    return tuple(sorted(shuffled(nodes, draw, what + "-nodes", number)[:count]))
+    return tuple(sorted(shuffle_items(nodes, draw, what + "-nodes", number)[:count]))
 
 
 @family("processes")

@@ -22,10 +22,10 @@ from sunder.history.generator import (
     bit,
 )
 from sunder.history.history import History, Malformed, Operation
-from sunder.history.journal import UNDECODABLE, said
+from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import Disruption, Fault, Heal, Restart, tag_of, takes_nodes, undo
-from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolved
+from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
 VERSION = 1
@@ -121,7 +121,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         if not isinstance(concurrency, int) or isinstance(concurrency, bool) or concurrency < 1:
             raise Malformed("the history's header does not say how many clients there were")
         healed = history.phases.get("heal", NEVER)
-        found = [(o.invoke, o) for o in scheduled(history)]
+        found = [(o.invoke, o) for o in select_scheduled_operations(history)]
         ops = (
             TimedOp(op.time, o.process % concurrency, op.f, op.key, op.value, op.meta, op.index)
             for op, o in found
@@ -156,7 +156,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         )
 
 
-def scheduled(history: History) -> Iterator[Operation]:
+def select_scheduled_operations(history: History) -> Iterator[Operation]:
     """Yields the operations that belong to a run's schedule. These are the operations that clients and the
     nemesis began before the final healing of all faults. Parts of larger operations are left out."""
     healed = history.phases.get("heal", NEVER)
@@ -176,7 +176,7 @@ def aimed_at_leader(schedule: Schedule) -> Schedule:
     for each in schedule.faults:
         fault = each.fault
         if each.aim == LEADER and isinstance(fault, Disruption) and len(hit := _center(fault)) == 1:
-            aimed = resolved(fault, dict.fromkeys(hit, (LEADER,)))
+            aimed = resolve_targets(fault, dict.fromkeys(hit, (LEADER,)))
             heals.setdefault(undo(fault), []).append(undo(aimed))
             fault = aimed
         elif isinstance(fault, Heal) and (waiting := heals.get(fault)):
@@ -200,7 +200,7 @@ def load_schedule(source: str | Path | bytes) -> Schedule:
     """Reads a schedule from a file, or from a file's content. Raises Malformed if it is not a valid schedule."""
     name = "the given bytes" if isinstance(source, bytes) else limits.printable(str(source))
     try:
-        return _decoded(source if isinstance(source, bytes) else _content(Path(source)))
+        return _decode_schedule(source if isinstance(source, bytes) else _content(Path(source)))
     except Malformed as problem:
         raise Malformed(f"{name}: {problem}") from None
 
@@ -219,7 +219,7 @@ class _Version(msgspec.Struct):
     version: int = VERSION
 
 
-def _decoded(content: bytes) -> Schedule:
+def _decode_schedule(content: bytes) -> Schedule:
     if FORMAT.encode() not in content:
         raise Malformed(f"this is not a schedule (no format {FORMAT!r}); use the schedule.json of a run")
     try:
@@ -227,7 +227,9 @@ def _decoded(content: bytes) -> Schedule:
             raise Malformed(limits.describe_other_version(version, VERSION))
         schedule = msgspec.json.decode(content, type=Schedule)
     except UNDECODABLE as problem:
-        raise Malformed(f"this is not a schedule ({said(problem)}); use the schedule.json of a run") from None
+        raise Malformed(
+            f"this is not a schedule ({describe_decoding_error(problem)}); use the schedule.json of a run"
+        ) from None
     if wrong := _mistake(schedule):
         raise Malformed(wrong)
     return schedule
@@ -329,7 +331,9 @@ class _Script(msgspec.Struct, frozen=True):
         )
 
 
-def scripted(schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: int = NEVER) -> Generator:
+def follow_schedule(
+    schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: int = NEVER
+) -> Generator:
     """Runs each operation of a schedule at its time, on its thread.
 
     If the thread is still busy, the operation starts late. Normally, this delays only the later operations of the
@@ -344,7 +348,7 @@ def scripted(schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: in
     queues = [queue for _, queue in sorted(schedule.threads().items())]
     positions = {event.order: (q, i) for q, queue in enumerate(queues) for i, event in enumerate(queue)}
 
-    def prepared(event: TimedOp | TimedFault) -> _Event:
+    def prepare_event(event: TimedOp | TimedFault) -> _Event:
         # Shrinking may have removed an event that this one waited for.
         after = tuple(positions[order] for order in event.after if order in positions)
         if isinstance(event, TimedOp):
@@ -353,7 +357,7 @@ def scripted(schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: in
         return _Event(event.time, event.order, _request(event), after, is_restart, takes)
 
     return _Script(
-        tuple(tuple(prepared(event) for event in queue) for queue in queues),
+        tuple(tuple(prepare_event(event) for event in queue) for queue in queues),
         (0,) * len(queues),
         schedule.end,
         any(event.after for event in schedule.events),

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from sunder.nemeses.draw import Draw, between, shuffled
+from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.fault import Fault
 from sunder.nemeses.process import Kill, Restart, Stop, some
 from sunder.nemeses.schedule import TimedFault
@@ -60,7 +60,7 @@ def random_series(
     In all other cases, returns an empty list. The plan then uses a single fault.
     """
     if family == "stop" and draw("stop-rolling", number) % 3 == 0:
-        return rolling_restart(shuffled(nodes, draw, "stop-order", number), hold_ns // 4, hold_ns // 8)
+        return rolling_restart(shuffle_items(nodes, draw, "stop-order", number), hold_ns // 4, hold_ns // 8)
     if family == "kill" and draw("kill-loop", number) % 4 == 0:
         times = between(CRASHES_MIN, CRASHES_MAX, draw, "kill-times", number)
         return crash_loop(some(nodes, draw, "kill", number, all_too=True), times, hold_ns // 6, hold_ns // 3)

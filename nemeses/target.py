@@ -75,16 +75,16 @@ def nodes_in(fault: msgspec.Struct) -> tuple[str, ...]:
     return tuple(found)
 
 
-def resolved(fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:
+def resolve_targets(fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:
     """Replaces each target in a fault with its nodes.
 
     Leaves out links between nodes of the same target, and links from a node to itself.
 
     >>> from sunder.nemeses.fault import Kill, Partition
-    >>> resolved(Kill(("primaries of k",)), {"primaries of k": ("n1", "n3")})
+    >>> resolve_targets(Kill(("primaries of k",)), {"primaries of k": ("n1", "n3")})
     Kill(nodes=('n1', 'n3'))
     >>> cut = Partition("isolate", (("primaries of k", "n1"), ("primaries of k", "n2")))
-    >>> resolved(cut, {"primaries of k": ("n1",)}).blocked
+    >>> resolve_targets(cut, {"primaries of k": ("n1",)}).blocked
     (('n1', 'n2'),)
     """
 

@@ -15,7 +15,7 @@ from sunder.store.exchange import SLICE_PAUSE_NS, Failed
 from sunder.store.knobs import Knob
 from sunder.store.merkle import TokenRange
 from sunder.store.reconcile import reconcile
-from sunder.store.timing import Sleeper, started, varied
+from sunder.store.timing import Sleeper, start_task, vary_interval
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
@@ -89,7 +89,7 @@ class AntiEntropy:
     async def _pause(self, peer: str, duration_ns: int, number: int) -> None:
         if peer not in self._returned:
             random = self._runtime.draw("anti-entropy-jitter", peer, number)
-            await self._sleepers[peer].sleep(varied(duration_ns, random))
+            await self._sleepers[peer].sleep(vary_interval(duration_ns, random))
         self._returned.discard(peer)
 
     async def exchange(self, peer: str, ranges: Sequence[int]) -> bool:
@@ -98,7 +98,7 @@ class AntiEntropy:
         start_ns = self._runtime.clock.mono_ns()
         asked = [r for r in ranges if self._ranges[r].ready]
         counters.exchanges += len(asked)
-        roots = b"".join([self._ranges[r].built().root.to_bytes(8, "big") for r in asked])
+        roots = b"".join([self._ranges[r].ensure_tree().root.to_bytes(8, "big") for r in asked])
         settled = self._node.log.settled
         try:
             answer = await x.ask(peer, messages.Roots(0, x.version, tuple(asked), roots), messages.RootsDone)
@@ -131,7 +131,7 @@ class AntiEntropy:
                         rest.clear()
             return repaired
 
-        lanes = [started(self._runtime, lane(), f"reconcile-{peer}") for _ in rest[:LANES]]
+        lanes = [start_task(self._runtime, lane(), f"reconcile-{peer}") for _ in rest[:LANES]]
         for done in lanes:
             complete = await done and complete
         return complete
@@ -139,7 +139,7 @@ class AntiEntropy:
     async def _build_all(self) -> None:
         for held in self._ranges.values():
             if held.ready:
-                held.built()
+                held.ensure_tree()
             else:
                 await self._build(held)
 

@@ -184,7 +184,7 @@ def encode_error(status: int, text: str, **more: Any) -> bytes:
 BUG = "internal error, see the node's log; a write may still take effect"
 
 
-def traced(problem: BaseException) -> str:
+def format_traceback(problem: BaseException) -> str:
     """Formats an exception with its traceback for the log."""
     return "".join(traceback.format_exception(problem)).rstrip()
 
@@ -225,7 +225,9 @@ class Api:
         except QuorumFailed as problem:
             return encode_error(503, str(problem), got=problem.got, needed=problem.needed)
         except Exception as problem:
-            self._node.runtime.log(f"bug in answering {request.method} {request.path}: {traced(problem)}")
+            self._node.runtime.log(
+                f"bug in answering {request.method} {request.path}: {format_traceback(problem)}"
+            )
             return encode_error(500, BUG)
 
     async def _page(self, request: Request) -> bytes:
@@ -378,7 +380,7 @@ class Api:
                 raise Problem(
                     409, "too many siblings; read the key and write one value with the returned context"
                 )
-            self._check_siblings(key, node.coordinator.known(key, place), context)
+            self._check_siblings(key, node.coordinator.get_base_record(key, place), context)
         body, ttl_ns = (b"", 0) if deleted else (request.body, ttl_seconds * expiry.SECOND)
         record = await node.coordinator.put(key, body, context, quorum, deleted=deleted, ttl_ns=ttl_ns)
         node.runtime.check_invariant(Acknowledged(key, record, request))
@@ -403,7 +405,7 @@ class Api:
 
     def _record(self, key: bytes, record: Record, *, written: bool = False) -> bytes:
         """Creates the response that shows a record: its values, and the causal context for the next write."""
-        live = expiry.shown(record, self._node.runtime.clock)
+        live = expiry.select_live_versions(record, self._node.runtime.clock)
         metrics = self._node.metrics
         if len(live) > metrics.sibling_max:  # noqa: PLR1730  # faster than max()
             metrics.sibling_max = len(live)
@@ -441,7 +443,7 @@ class Api:
                 }
             case ["replica", *rest]:
                 key = _key(rest)
-                encoded = node.coordinator.held(key, node.coordinator.place(key))
+                encoded = node.coordinator.read_held_record(key, node.coordinator.place(key))
                 if not encoded:
                     raise Problem(404, "this node has no record of the key")
                 return _plain(encoded)

@@ -17,7 +17,7 @@ from sunder.store.knobs import Knob
 from sunder.store.log import MERGE, Segment
 from sunder.store.pages import pages
 from sunder.store.runtime import DiskError
-from sunder.store.timing import Sleeper, varied
+from sunder.store.timing import Sleeper, vary_interval
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
@@ -58,7 +58,7 @@ class Compaction:
                 if turn:
                     await self.check()
                 turn += 1
-                due_ns = mono_ns() + varied(self._check_ns, self._runtime.draw("check-jitter", turn))
+                due_ns = mono_ns() + vary_interval(self._check_ns, self._runtime.draw("check-jitter", turn))
             if not self._is_worthwhile() or not await self.merge():
                 await self._sleeper.sleep(max(due_ns - mono_ns(), 1))
 

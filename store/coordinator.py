@@ -167,7 +167,7 @@ class Coordinator:
         """Applies a write to the stored record, and returns the new record."""
         place = self.place(key)
         lww = place.lww
-        held = self.known(key, place)
+        held = self.get_base_record(key, place)
         wall_ns = self.runtime.clock.wall_ns()
         if lww:
             self._lww_writes += 1
@@ -184,10 +184,10 @@ class Coordinator:
             held, context, actor, wall_ns, body, deleted=deleted, ttl_ns=ttl_ns, entries_max=entries_max
         )
         if len(record.clock) >= entries_max:
-            self.truncated(key, (*held.clock, *context), record)
+            self.retire_dropped_actors(key, (*held.clock, *context), record)
         return record
 
-    def truncated(self, key: bytes, known: tuple[Entry, ...], record: Record) -> None:
+    def retire_dropped_actors(self, key: bytes, known: tuple[Entry, ...], record: Record) -> None:
         """Stops using the actor ids that a write has dropped from a vector clock.
 
         If one of these ids were used again, two writes could get the same (actor, counter).
@@ -205,7 +205,7 @@ class Coordinator:
         encoded: bytes = await Read(self, key, quorum).future
         return versions.decode(encoded) if encoded else EMPTY
 
-    def known(self, key: bytes, place: Place) -> Record:
+    def get_base_record(self, key: bytes, place: Place) -> Record:
         """Returns this node's current record of the key. The node bases its next write of the key on this record.
 
         If this node does not store the key, the record is merged from its hints.
@@ -214,15 +214,15 @@ class Coordinator:
             return self.replica.record(key)
         return self.hints.record(key) or EMPTY
 
-    def joined(self, key: bytes, answers: Iterable[bytes]) -> bytes:
+    def merge_answers(self, key: bytes, answers: Iterable[bytes]) -> bytes:
         """Merges encoded records. Ignores empty records."""
         joined = b""
         for answer in answers:
             if answer and answer != joined:
-                joined = versions.merged(joined, answer, lww=self.place(key).lww) if joined else answer
+                joined = versions.merge_encoded(joined, answer, lww=self.place(key).lww) if joined else answer
         return joined
 
-    def held(self, key: bytes, place: Place) -> bytes:
+    def read_held_record(self, key: bytes, place: Place) -> bytes:
         """Returns this node's answer to a read of the key. A fallback node includes its hints."""
         held = self.replica.load(key)
         if place.is_home:
@@ -230,19 +230,19 @@ class Coordinator:
         record = self.hints.record(key)
         if record is None:
             return held
-        return self.joined(key, (held, versions.encode(record)))
+        return self.merge_answers(key, (held, versions.encode(record)))
 
-    def unsynced(self, key: bytes, place: Place) -> Future | None:
+    def get_pending_sync(self, key: bytes, place: Place) -> Future | None:
         """Returns a future that is set once the record that `held` returns is durable, or None if it already is.
 
         Reads wait for this future, so that a value can't be lost after a client has seen it.
         """
-        own = self._log.unsynced(key)
-        if place.is_home or self.hints.unsynced(key) is None:
+        own = self._log.get_pending_sync(key)
+        if place.is_home or self.hints.get_pending_sync(key) is None:
             return own
         return self._log.settled
 
-    def failed(
+    def count_failure(
         self, op: str, quorum: Quorum, responders: int, primaries: int, reason: str = ""
     ) -> QuorumFailed:
         """Counts a failed request, and returns its error. `responders` is the number of nodes that answered, and

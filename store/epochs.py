@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from sunder.store.knobs import Knob
 from sunder.store.log import LIFE
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 from sunder.store.versions import Entry
 
 if TYPE_CHECKING:
@@ -43,10 +43,10 @@ class Epochs:
 
     def restore(self, payload: bytes) -> None:
         """Restores a LIFE payload from the log."""
-        self.generation = max(self.generation, int.from_bytes(unpacked(payload)[0], "big"))
+        self.generation = max(self.generation, int.from_bytes(unpack_payload(payload)[0], "big"))
 
     def payload(self) -> bytes:
-        return packed(LIFE, self.generation.to_bytes(8, "big"))
+        return pack_payload(LIFE, self.generation.to_bytes(8, "big"))
 
     async def start(self) -> None:
         """Begins a new generation, and waits until its number is stored durably."""
@@ -54,7 +54,7 @@ class Epochs:
         self.generation += 1
         await self._log.append(self.payload())
 
-    def outdated(self, generation: int) -> None:
+    def overtake_generation(self, generation: int) -> None:
         """Begins a new generation, because a peer remembers a later generation of this node than the node itself does.
 
         This happens when the node's disk has lost data.

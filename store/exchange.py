@@ -118,7 +118,7 @@ class Exchange:
         self._sending: dict[tuple[str, int], list[bytes]] = {}
         """For each (requesting node, request id), the keys whose records must still be sent."""
 
-    def received(self, src: str, message: messages.ExchangeRequest) -> None:
+    def handle_message(self, src: str, message: messages.ExchangeRequest) -> None:
         match message:
             case messages.Roots():
                 self._answer(src, self._compare_roots(message))
@@ -129,7 +129,7 @@ class Exchange:
             case messages.More():
                 self.runtime.spawn(self._more(src, message.id, message.session, ()), name="exchange-more")
             case messages.Repair():
-                self.runtime.spawn(self._repaired(src, message), name="exchange-repair")
+                self.runtime.spawn(self._handle_repair(src, message), name="exchange-repair")
 
     def _compare_roots(self, message: messages.Roots) -> messages.RootsDone:
         if message.version != self.version or len(message.roots) != 8 * len(message.ranges):
@@ -141,7 +141,7 @@ class Exchange:
             if held is None or not held.ready:
                 busy.append(r)
                 continue
-            tree = held.built()
+            tree = held.ensure_tree()
             if tree.root.to_bytes(8, "big") != message.roots[8 * i : 8 * i + 8]:
                 differing.append((r, tree.depth, len(held.records)))
         return messages.RootsDone(message.id, self.version, tuple(differing), tuple(busy))
@@ -150,14 +150,14 @@ class Exchange:
         """Returns which of the requesting node's hashes differ from this node's, or None if they can't be compared."""
         held = self.replica.ranges.get(message.token_range)
         depth, bits = message.depth, message.bits
-        if held is None or bits > FIRST_BITS or depth + bits > held.built().depth:
+        if held is None or bits > FIRST_BITS or depth + bits > held.ensure_tree().depth:
             return None
         try:
             nodes = numbers(message.nodes, 1 << depth)
             theirs = pieces(message.hashes, HASH_BYTES, len(nodes) << bits)
         except ValueError:
             return None
-        level = held.built().fold(depth + bits)
+        level = held.ensure_tree().fold(depth + bits)
         own = [part(level[n], message.shift, HASH_BYTES) for n in descendants(nodes, bits)]
         return gaps(i for i, (a, b) in enumerate(zip(own, theirs, strict=True)) if a != b)
 
@@ -198,7 +198,7 @@ class Exchange:
         await self.settle()
         await self._send(src, messages.EntriesDone(id, wanted, items, len(rest), stamp))
 
-    async def _repaired(self, src: str, message: messages.Repair) -> None:
+    async def _handle_repair(self, src: str, message: messages.Repair) -> None:
         refused = await self.join(message.items, message.round)
         await self._send(src, messages.RepairDone(message.id, refused))
 

@@ -15,13 +15,13 @@ from sunder.store.versions import Record, Version
 SECOND = 1_000_000_000
 
 
-def shown(record: Record, clock: Clock) -> tuple[Version, ...]:
+def select_live_versions(record: Record, clock: Clock) -> tuple[Version, ...]:
     """Returns the versions that have not expired. Clients see only these."""
     live = record.versions
     for version in live:
         if version.end is not False and version.end is not True:
             wall_ns = clock.wall_ns()
-            return tuple(v for v in live if v.end is True or not v.gone(wall_ns))
+            return tuple(v for v in live if v.end is True or not v.is_gone(wall_ns))
     return live
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 class Forwarding:
     """Forwards writes to home replicas (`forward`), and carries out the writes that other nodes forward to this
-    one (`received`)."""
+    one (`handle_message`)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -84,7 +84,7 @@ class Forwarding:
         left_ns = max(deadline_ns - self._runtime.clock.mono_ns(), 1)
         return await ping(self._node, homes, min(self._replica_timeout_ns, left_ns))
 
-    def received(self, src: str, message: Forward) -> None:
+    def handle_message(self, src: str, message: Forward) -> None:
         """Carries out a write that `src` forwarded, and answers."""
         self._runtime.spawn(self._coordinate(src, message), name="forwarded")
 

@@ -36,7 +36,7 @@ def seed_of(name: str) -> int:
     return _crc(name.encode())
 
 
-def framed(payloads: Iterable[bytes], seed: int, offset: int) -> bytes:
+def encode_frames(payloads: Iterable[bytes], seed: int, offset: int) -> bytes:
     """Encodes payloads as frames. `seed` identifies the file (`seed_of`), and `offset` is the position of the
     first frame."""
     parts: list[bytes] = []

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sunder.store import messages
-from sunder.store.timing import varied
+from sunder.store.timing import vary_interval
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
@@ -59,7 +59,7 @@ class Gossip:
     async def _rounds(self) -> None:
         while True:
             await self._runtime.sleep(
-                varied(self._interval_ns, self._runtime.draw("gossip-jitter", self._round))
+                vary_interval(self._interval_ns, self._runtime.draw("gossip-jitter", self._round))
             )
             self._round += 1
             generation, beat = self._heartbeats[self._name]
@@ -77,7 +77,7 @@ class Gossip:
             peer, messages.encode(messages.Gossip(self._heartbeats, answer, self._node.ring.version))
         )
 
-    def received(self, src: str, message: messages.Gossip) -> None:
+    def handle_message(self, src: str, message: messages.Gossip) -> None:
         now = self._mono_ns()
         for node, beat in message.heartbeats.items():
             if node in self._heard_ns and beat > self._heartbeats.get(node, (0, -1)):
@@ -85,7 +85,7 @@ class Gossip:
                 self._heard_ns[node] = now
         own = message.heartbeats.get(self._name)
         if own is not None and own > self._heartbeats[self._name]:
-            self._node.epochs.outdated(own[0])
+            self._node.epochs.overtake_generation(own[0])
         if message.answer:
             self._send(src, answer=False)
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from xxhash import xxh3_64_intdigest
 
 from sunder.store.log import AGE
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
@@ -70,7 +70,7 @@ class Horizon:
     def stamp(self, at_ns: int) -> bytes:
         """Encodes a time for the log."""
         # Store the corrected time, because a restarted node no longer knows how far the wall clock had jumped.
-        at_ns = self._corrected(at_ns)
+        at_ns = self._correct_time(at_ns)
         clock = self._runtime.clock
         return _STAMP.pack(clock.wall_ns() - (clock.mono_ns() - at_ns), at_ns, self._boot)
 
@@ -84,14 +84,14 @@ class Horizon:
 
     def restore(self, payload: bytes) -> None:
         """Restores an AGE payload from the log. If the log has several AGE payloads, the last one counts."""
-        self._marked = unpacked(payload)
+        self._marked = unpack_payload(payload)
 
     def payload(self) -> bytes:
         """Returns the log payload: the current time and the age of the oldest exchange."""
         behind_ns = max(self.lags_ns().values(), default=0)
-        return packed(AGE, self.stamp(self._mono_ns()), behind_ns.to_bytes(8, "big"))
+        return pack_payload(AGE, self.stamp(self._mono_ns()), behind_ns.to_bytes(8, "big"))
 
-    def restored(self) -> None:
+    def restore_from_data(self) -> None:
         """Calculates the horizon from the restored data. Must be called at the end of the recovery."""
         since_ns = self._started_ns
         if self._marked:
@@ -117,7 +117,7 @@ class Horizon:
 
     # The horizon
 
-    def _corrected(self, at_ns: int) -> int:
+    def _correct_time(self, at_ns: int) -> int:
         """Returns the earliest time that `at_ns` can stand for.
 
         This differs from `at_ns` only for times from before a reboot, because they rely on the wall clock.
@@ -134,7 +134,7 @@ class Horizon:
         oldest: dict[str, int] = {}
         for pair, shared_ns in self._shared_ns.items():
             exchanged_ns = self._node.anti_entropy.exchanged_ns.get(pair)
-            since = self._corrected(shared_ns) if exchanged_ns is None else max(exchanged_ns, shared_ns)
+            since = self._correct_time(shared_ns) if exchanged_ns is None else max(exchanged_ns, shared_ns)
             oldest[pair[1]] = min(oldest.get(pair[1], now), since)
         return {peer: now - since for peer, since in oldest.items()}
 
@@ -145,4 +145,4 @@ class Horizon:
     def oldest_hint_ns(self) -> int:
         """Returns the age of the oldest hint, or 0 if there are no hints."""
         now = self._mono_ns()
-        return now - min(map(self._corrected, self._node.hints.times_ns()), default=now)
+        return now - min(map(self._correct_time, self._node.hints.times_ns()), default=now)

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from sunder.store.frames import Part, Reader, framed, read, seed_of
+from sunder.store.frames import Part, Reader, encode_frames, read, seed_of
 from sunder.store.knobs import Knob
 from sunder.store.runtime import DiskError, Future
 
@@ -74,7 +74,7 @@ class Segment:
 
     def batch(self, payloads: Iterable[bytes] = ()) -> bytes:
         """Encodes a batch: a mark and the payloads. A batch without payloads is a closing mark."""
-        return framed([mark(self.size), *payloads], self.seed, self.size)
+        return encode_frames([mark(self.size), *payloads], self.seed, self.size)
 
 
 def inventory(names: list[str]) -> tuple[list[Segment], list[str]]:
@@ -192,7 +192,7 @@ class Log:
         """Returns a future that is set once everything appended so far is durable, or None if it already is."""
         return self._future or self._written
 
-    def unsynced(self, key: bytes) -> Future | None:
+    def get_pending_sync(self, key: bytes) -> Future | None:
         """Returns a future that is set once the record of this key is durable, or None if it already is."""
         if key in self._keys:
             return self._future

@@ -29,10 +29,10 @@ from sunder.store.config import NAME_RULE, Config, is_name
 from sunder.store.log import RING
 from sunder.store.messages import RingAsk, RingProgress, RingState
 from sunder.store.quorum import ping
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 from sunder.store.ring import Change, State
 from sunder.store.runtime import BadMessage, Future
-from sunder.store.timing import Sleeper, started
+from sunder.store.timing import Sleeper, start_task
 from sunder.store.transfer import Transfer
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Membership:
 
     def restore(self, payload: bytes) -> None:
         """Restores a RING payload from the log."""
-        state, previous, replaced = unpacked(payload)
+        state, previous, replaced = unpack_payload(payload)
         before = self._ring.state
         if self._ring.adopt(ring.decode(state)):
             self._ring.previous = int.from_bytes(previous, "big")
@@ -83,7 +83,7 @@ class Membership:
     def payload(self) -> bytes:
         """Returns the log payload of the current ring."""
         previous = self._ring.previous.to_bytes(8, "big")
-        return packed(RING, ring.encode(self._ring.state), previous, b"1" if self._replaced else b"0")
+        return pack_payload(RING, ring.encode(self._ring.state), previous, b"1" if self._replaced else b"0")
 
     def start(self) -> None:
         """Continues the change that was in progress when the node stopped."""
@@ -189,7 +189,7 @@ class Membership:
 
     # Messages
 
-    def received(self, src: str, message: RingState | RingProgress | RingAsk) -> None:
+    def handle_message(self, src: str, message: RingState | RingProgress | RingAsk) -> None:
         """Handles a message about the ring. Raises BadMessage if it is invalid."""
         match message:
             case RingState(encoded):
@@ -254,7 +254,7 @@ class Membership:
             for durable in waiting:
                 await durable
 
-        return started(self._runtime, finish(), "keep-for-homes")
+        return start_task(self._runtime, finish(), "keep-for-homes")
 
     def _send_seldom(self, dst: str, message: messages.Message) -> None:
         now_ns = self._runtime.clock.mono_ns()
@@ -348,7 +348,7 @@ class Membership:
                     if member != me:
                         self._send(member, progress)
             if all(m in self._progress and self._progress[m].done for m in state.members):
-                self._adopt(ring.advanced(state))
+                self._adopt(ring.advance_state(state))
                 self._send_ring(state.members)
                 return
             if await self._sleeper.sleep(pause_ns):
@@ -377,14 +377,14 @@ class Membership:
         depths = self._hints.depths()
         if not waits and self._config.node == state.leaver and depths:
             waits = f"hints for {', '.join(sorted(depths))}"
-        departed = sorted(filter(self.departed, depths))
+        departed = sorted(filter(self.has_departed, depths))
         if not waits and departed:
             waits = f"hints for nodes that have left: {', '.join(departed)}"
         return waits
 
     # Hints for nodes that left
 
-    def departed(self, target: str) -> bool:
+    def has_departed(self, target: str) -> bool:
         """Returns whether a node has left the ring.
 
         A replaced node counts as gone as soon as the change begins. A leaving node counts as gone once the change is
@@ -400,7 +400,7 @@ class Membership:
             if home == self._config.node:
                 durable = self._node.replica.join(key, record)
                 waiting += [durable] if durable is not None else []
-            elif not self.departed(home):
+            elif not self.has_departed(home):
                 waiting.append(self._hints.store(home, key, record, since_ns))
         return waiting
 

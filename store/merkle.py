@@ -122,12 +122,12 @@ class TokenRange:
     def put(self, key: bytes, key_token: int, record: bytes) -> None:
         held = self.records.get(key)
         self.records[key] = record
-        self._changed(key_token, held, record)
+        self._update_trees(key_token, held, record)
 
     def drop(self, key: bytes, key_token: int) -> None:
-        self._changed(key_token, self.records.pop(key, None), None)
+        self._update_trees(key_token, self.records.pop(key, None), None)
 
-    def _changed(self, key_token: int, *records: bytes | None) -> None:
+    def _update_trees(self, key_token: int, *records: bytes | None) -> None:
         """Updates the trees after a change. `records` contains the old and the new record. None means that there is no
         record.
         """
@@ -147,7 +147,7 @@ class TokenRange:
         """Returns an empty tree with a depth that suits the number of records."""
         return Tree(self._token_ranges, depth_for(len(self.records)), self._version)
 
-    def built(self) -> Tree:
+    def ensure_tree(self) -> Tree:
         """Returns the tree. Builds it first if necessary."""
         tree = self.tree
         if tree is None:

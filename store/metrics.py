@@ -124,10 +124,10 @@ def labels(**labels: object) -> str:
     >>> labels(op="get", quantile=0.5)
     '{op="get",quantile="0.5"}'
     """
-    return "{" + ",".join(f'{label}="{_escaped(str(text))}"' for label, text in labels.items()) + "}"
+    return "{" + ",".join(f'{label}="{_escape_label(str(text))}"' for label, text in labels.items()) + "}"
 
 
-def _escaped(text: str) -> str:
+def _escape_label(text: str) -> str:
     return text.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
 
 

@@ -94,9 +94,9 @@ class Node:
         }
         found = await self.log.open(lambda payload: restorers[payload[:1]](payload))
         self.metrics.bad_records += found.bad_records
-        self.horizon.restored()
+        self.horizon.restore_from_data()
         await self.epochs.start()
-        self.runtime.net.on_message(self.received)
+        self.runtime.net.on_message(self.handle_frame)
         self.gossip.start(self.epochs.generation)
         self.hints.start()
         self.membership.start()
@@ -118,14 +118,14 @@ class Node:
         """Finishes writing the log, so that the next start can distinguish damage from unfinished writes."""
         await self.log.close()
 
-    def received(self, src: str, frame: bytes) -> None:
+    def handle_frame(self, src: str, frame: bytes) -> None:
         """Handles a message from a peer. Refuses it if it is invalid."""
         try:
-            self._received(src, frame)
+            self._dispatch_frame(src, frame)
         except BadMessage as problem:
             self.notices.message(src, str(problem))
 
-    def _received(self, src: str, frame: bytes) -> None:
+    def _dispatch_frame(self, src: str, frame: bytes) -> None:
         known = self.membership.known
         message = validation.decode(frame, known)
         if src not in known:
@@ -140,23 +140,23 @@ class Node:
                 self._read(src, message)
             case messages.ExchangeQuestion():
                 if self.membership.may_exchange(src):
-                    self.exchange.received(src, message)
+                    self.exchange.handle_message(src, message)
             case messages.Answer():
                 # Ignore the data of former members, because it may contain keys that have since been deleted.
                 if not isinstance(message, messages.ExchangeAnswer) or self.membership.may_exchange(src):
-                    self.calls.answered(src, message.id, message)
+                    self.calls.deliver_answer(src, message.id, message)
             case messages.Forward():
-                self.forwarding.received(src, message)
+                self.forwarding.handle_message(src, message)
             case messages.Gossip():
-                self.gossip.received(src, message)
+                self.gossip.handle_message(src, message)
                 if message.ring != self.ring.version:
                     self.membership.heard(src, message.ring)
             case messages.RingState() | messages.RingProgress() | messages.RingAsk():
-                self.membership.received(src, message)
+                self.membership.handle_message(src, message)
             case messages.Ping():
                 self.runtime.net.send(src, messages.encode(Pong(message.id)))
             case messages.Refused() | messages.ReapAsk() | messages.Reap():
-                self.reaper.received(src, message)
+                self.reaper.handle_message(src, message)
 
     def _write(self, src: str, message: Write) -> None:
         version = self.ring.version
@@ -182,8 +182,8 @@ class Node:
     def _answer_read(self, src: str, message: Read) -> None:
         self.metrics.replica_reads += 1
         place = self.coordinator.place(message.key)
-        record = self.coordinator.held(message.key, place)
-        durable = self.coordinator.unsynced(message.key, place)
+        record = self.coordinator.read_held_record(message.key, place)
+        durable = self.coordinator.get_pending_sync(message.key, place)
         self._answer(durable, src, ReadDone(message.id, record))
 
     def _answer(self, durable: Future | None, src: str, answer: WriteDone | ReadDone) -> None:

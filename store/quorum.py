@@ -44,7 +44,7 @@ class Calls:
     def close(self, id: int) -> None:
         self._open.pop(id, None)
 
-    def answered(self, src: str, id: int, message: Any) -> None:
+    def deliver_answer(self, src: str, id: int, message: Any) -> None:
         """Passes an answer to its listener. Answers to closed requests are ignored."""
         call = self._open.get(id)
         if call is not None and type(message) is call[1] and src in call[2]:
@@ -62,12 +62,12 @@ class Gather:
         self.need = need
         self.future = node.runtime.future()
         self._calls = node.calls
-        self.id = node.calls.open(self._answered, expects, asked)
+        self.id = node.calls.open(self._on_answer, expects, asked)
         self._timer = node.runtime.call_later(timeout_ns, self._finish)
         if need == 0:
             self._finish()
 
-    def _answered(self, src: str, message: Any) -> None:
+    def _on_answer(self, src: str, message: Any) -> None:
         self.answers[src] = message
         if len(self.answers) >= self.need:
             self._finish()

@@ -57,7 +57,7 @@ class Read:
         missing = len(place.homes) - sum(1 for home in asked if c.gossip.up(home)) if rest else 0
         self._rest = rest[missing:]
         self._asked = asked + rest[:missing]
-        self._id = c.calls.open(self._answered, ReadDone, self._asked)
+        self._id = c.calls.open(self._on_answer, ReadDone, self._asked)
         self._closed = False
         c.rounds.begin(key)
         self._timer = c.runtime.call_later(min(c.replica_timeout_ns, quorum.timeout_ns), self._timed_out)
@@ -75,10 +75,10 @@ class Read:
 
     def _read_self(self) -> None:
         c = self._c
-        record = c.held(self._key, self._place)
-        when(c.unsynced(self._key, self._place), self._take, c.config.node, record)
+        record = c.read_held_record(self._key, self._place)
+        when(c.get_pending_sync(self._key, self._place), self._take, c.config.node, record)
 
-    def _answered(self, src: str, message: ReadDone) -> None:
+    def _on_answer(self, src: str, message: ReadDone) -> None:
         self._take(src, message.record)
 
     def _take(self, src: str, record: bytes) -> None:
@@ -89,12 +89,12 @@ class Read:
             self._take_late(src, record)
             return
         quorum = self._quorum
-        if len(self._informed()) >= quorum.responders and (
+        if len(self._find_informed_nodes()) >= quorum.responders and (
             not quorum.primaries or self._primaries(self._answers) >= quorum.primaries
         ):
             self._merge()
 
-    def _informed(self) -> Collection[str]:
+    def _find_informed_nodes(self) -> Collection[str]:
         """Returns the nodes whose answers count towards R.
 
         A fallback node without a hint cannot know whether the key exists. So as long as no node has found the key, only home
@@ -110,7 +110,7 @@ class Read:
     def _merge(self) -> None:
         """Called when R nodes have answered. Merges their records, and repairs the nodes that are behind."""
         answers = self._answers
-        result = self._result = self._known = self._c.joined(self._key, answers.values())
+        result = self._result = self._known = self._c.merge_answers(self._key, answers.values())
         behind = [node for node, record in answers.items() if record != result]
         repair = self._place.policy.read_repair
         if not behind or repair == "off":
@@ -139,7 +139,7 @@ class Read:
             self._hinted[target] = node
         c.metrics.read_repairs += 1
         if node != c.config.node:
-            self._repair_id = self._repair_id or c.calls.open(self._repaired, WriteDone, self._answers)
+            self._repair_id = self._repair_id or c.calls.open(self._on_repaired, WriteDone, self._answers)
             self._repairs += 1
             c.runtime.net.send(node, c.rounds.write(self._repair_id, self._key, record, target, self._ring))
             return
@@ -157,7 +157,7 @@ class Read:
             return ""
         return next((home for home in homes if home not in expected and home not in self._hinted), "")
 
-    def _repaired(self, src: str, _: WriteDone) -> None:
+    def _on_repaired(self, src: str, _: WriteDone) -> None:
         self._repairs -= 1
         self._add_holder(src)
         self._close_if_idle()
@@ -197,7 +197,7 @@ class Read:
 
     def _take_late(self, src: str, record: bytes) -> None:
         """Handles an answer that arrived too late to be part of the result."""
-        known = self._known = self._c.joined(self._key, (self._known, record))
+        known = self._known = self._c.merge_answers(self._key, (self._known, record))
         if record == known:
             self._add_holder(src)
         else:
@@ -216,10 +216,10 @@ class Read:
             return
         if now >= self._deadline_ns:
             if self._result is None:
-                nodes, reason = self._informed(), ""
+                nodes, reason = self._find_informed_nodes(), ""
             else:
                 nodes, reason = self._holders, "repair"
-            failure = c.failed("get", self._quorum, len(nodes), self._primaries(nodes), reason)
+            failure = c.count_failure("get", self._quorum, len(nodes), self._primaries(nodes), reason)
             self.future.set_exception(failure)
             self._close()
             return

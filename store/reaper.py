@@ -17,7 +17,7 @@ from sunder.store.knobs import Knob
 from sunder.store.messages import Reap, ReapAnswer, ReapAsk, Refused
 from sunder.store.pages import pages
 from sunder.store.quorum import Gather
-from sunder.store.timing import started, varied, when
+from sunder.store.timing import start_task, vary_interval, when
 from sunder.store.versions import Record
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Reaper:
         turn = 0
         while True:
             turn += 1
-            await runtime.sleep(varied(self._interval_ns, runtime.draw("reap-jitter", turn)))
+            await runtime.sleep(vary_interval(self._interval_ns, runtime.draw("reap-jitter", turn)))
             tried = done = False
             for token_range, held in self._c.replica.ranges.items():
                 if not held.records:
@@ -112,7 +112,7 @@ class Reaper:
         self._tombstones[token_range] = count
         for begin in range(0, len(expired), BURIALS):
             batch = expired[begin : begin + BURIALS]
-            for buried in [started(c.runtime, expiry.bury(c, key), "bury") for key in batch]:
+            for buried in [start_task(c.runtime, expiry.bury(c, key), "bury") for key in batch]:
                 await buried
         return old
 
@@ -156,16 +156,16 @@ class Reaper:
         """Returns whether this node could still send an older version of the key to other nodes."""
         return self._rounds.outstanding(key) or self._c.hints.holds(key)
 
-    def received(self, src: str, message: Refused | ReapAsk | Reap) -> None:
+    def handle_message(self, src: str, message: Refused | ReapAsk | Reap) -> None:
         match message:
             case Refused():
-                self._rounds.refused(src, message, self.outstanding)
+                self._rounds.handle_refusal(src, message, self.outstanding)
             case ReapAsk():
-                self._asked(src, message)
+                self._answer_ask(src, message)
             case Reap():
                 self._forget(message)
 
-    def _asked(self, src: str, message: ReapAsk) -> None:
+    def _answer_ask(self, src: str, message: ReapAsk) -> None:
         floors = self._rounds.floors
         if not message.token_range < len(floors):
             return

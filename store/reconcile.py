@@ -84,7 +84,7 @@ class Reconciliation:
         if keys <= DIRECT_MAX:
             return 0, [0]
         enough = (max(keys, their_keys) // PER_NODE).bit_length()
-        goal = min(self._held.built().depth, their_depth, enough)
+        goal = min(self._held.ensure_tree().depth, their_depth, enough)
         depth, nodes = 0, [0]
         while depth < goal and nodes:
             bits = min(STEP_BITS if depth else FIRST_BITS, goal - depth)
@@ -111,7 +111,7 @@ class Reconciliation:
         differing: list[int] = []
         for begin in range(0, len(nodes), NODES_MAX):
             page = nodes[begin : begin + NODES_MAX]
-            tree = self._held.built()
+            tree = self._held.ensure_tree()
             if depth + bits > tree.depth:
                 raise Failed
             level = tree.fold(depth + bits)
@@ -129,7 +129,9 @@ class Reconciliation:
         held = self._held
         # If the peer's tree is shallow, each of its nodes has too many entries for one message. So use deeper nodes
         # instead.
-        finer = max(0, min(held.built().depth, depth + (len(held.records) >> depth).bit_length() - 3) - depth)
+        finer = max(
+            0, min(held.ensure_tree().depth, depth + (len(held.records) >> depth).bit_length() - 3) - depth
+        )
         depth += finer
         nodes = descendants(nodes, finer)
         found = await self._x.scan(held, depth, set(nodes))

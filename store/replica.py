@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from sunder.store.node import Node
 
 
-def packed(kind: bytes, *parts: bytes) -> bytes:
+def pack_payload(kind: bytes, *parts: bytes) -> bytes:
     """Encodes a log payload: its kind, then each part with its length."""
     return kind + b"".join([len(p).to_bytes(4, "big") + p for p in parts])
 
 
-def unpacked(payload: bytes) -> list[bytes]:
+def unpack_payload(payload: bytes) -> list[bytes]:
     """Decodes the parts of a log payload."""
     parts: list[bytes] = []
     offset = 1
@@ -53,7 +53,7 @@ class Replica:
 
     def restore(self, payload: bytes) -> None:
         """Restores a PUT or DROP payload from the log."""
-        key, *record = unpacked(payload)
+        key, *record = unpack_payload(payload)
         records = self.ranges[token(key) * self._token_ranges >> 64].records
         if record:
             records[key] = record[0]
@@ -65,7 +65,7 @@ class Replica:
         for token_range in self.ranges.values():
             for key in list(token_range.records):
                 if record := token_range.records.get(key):
-                    yield packed(PUT, key, record)
+                    yield pack_payload(PUT, key, record)
 
     def load(self, key: bytes) -> bytes:
         """Returns the encoded record of a key, or b"" if there is none. The record may not be durable yet."""
@@ -80,28 +80,28 @@ class Replica:
         it already is."""
         held = self.load(key)
         if held == incoming:
-            return self._log.unsynced(key)
+            return self._log.get_pending_sync(key)
         if held:
-            incoming = versions.merged(held, incoming, lww=self._node.coordinator.place(key).lww)
+            incoming = versions.merge_encoded(held, incoming, lww=self._node.coordinator.place(key).lww)
             if incoming == held:
-                return self._log.unsynced(key)
+                return self._log.get_pending_sync(key)
         return self.store(key, incoming)
 
     def store(self, key: bytes, record: bytes) -> Future:
         """Replaces the current record. The new one must include everything that the current one contains. Returns a
         future that is set once the new record is durable."""
-        future = self._log.append(packed(PUT, key, record), key)
+        future = self._log.append(pack_payload(PUT, key, record), key)
         key_token = token(key)
         self.ranges[key_token * self._token_ranges >> 64].put(key, key_token, record)
         return future
 
     def drop(self, key: bytes) -> Future:
         """Removes a key. Returns a future that is set once the removal is durable."""
-        future = self._log.append(packed(DROP, key), key)
+        future = self._log.append(pack_payload(DROP, key), key)
         key_token = token(key)
         self.ranges[key_token * self._token_ranges >> 64].drop(key, key_token)
         return future
 
     def digests(self) -> dict[int, str]:
         """Returns the Merkle root of each token range. Two replicas with equal roots have the same records."""
-        return {number: f"{r.built().root:016x}" for number, r in self.ranges.items() if r.records}
+        return {number: f"{r.ensure_tree().root:016x}" for number, r in self.ranges.items() if r.records}

@@ -97,7 +97,7 @@ def is_sound(state: State) -> bool:
     )
 
 
-def advanced(state: State) -> State:
+def advance_state(state: State) -> State:
     """Returns the state after the next step of the change. It is the same on every node."""
     match state.phase:
         case "joint":

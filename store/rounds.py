@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING
 
 from sunder.store import messages
 from sunder.store.log import ROUND
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 from sunder.store.ring import token
 from sunder.store.runtime import Future
 from sunder.store.timing import when
@@ -56,7 +56,7 @@ class Rounds:
 
     def restore(self, payload: bytes) -> None:
         """Restores a ROUND payload from the log."""
-        token_range, round = (int.from_bytes(part, "big") for part in unpacked(payload))
+        token_range, round = (int.from_bytes(part, "big") for part in unpack_payload(payload))
         if round > self.stamps[token_range]:
             self.floors[token_range] = self.stamps[token_range] = round
 
@@ -137,7 +137,9 @@ class Rounds:
         durable, or None if it already is."""
         return None if round <= self.stamps[token_range] else self.raise_to(token_range, round)
 
-    def refused(self, src: str, message: messages.Refused, outstanding: Callable[[bytes], bool]) -> None:
+    def handle_refusal(
+        self, src: str, message: messages.Refused, outstanding: Callable[[bytes], bool]
+    ) -> None:
         """Handles a write that `src` refused because `src` is in a later round.
 
         Enters this round too. Then sends the write again, if its request is still open.
@@ -152,4 +154,4 @@ class Rounds:
 
 
 def _payload(token_range: int, round: int) -> bytes:
-    return packed(ROUND, token_range.to_bytes(4, "big"), round.to_bytes(8, "big"))
+    return pack_payload(ROUND, token_range.to_bytes(4, "big"), round.to_bytes(8, "big"))

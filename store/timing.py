@@ -16,7 +16,7 @@ def when(durable: Future | None, action: Callable[..., object], *args: Any) -> N
         durable.add_done_callback(lambda _: action(*args))
 
 
-def started(runtime: Runtime, coroutine: Coroutine[Any, Any, Any], name: str) -> Future:
+def start_task(runtime: Runtime, coroutine: Coroutine[Any, Any, Any], name: str) -> Future:
     """Starts a coroutine as a task. Returns a future that gets the coroutine's result."""
     future = runtime.future()
 
@@ -53,7 +53,7 @@ def _wake(future: Future, timed_out: bool) -> None:
         future.set_result(timed_out)
 
 
-def varied(interval_ns: int, random: int) -> int:
+def vary_interval(interval_ns: int, random: int) -> int:
     """Returns the interval, randomly shortened or lengthened by up to an eighth, so that the nodes do not all work at
     the same moment."""
     return interval_ns - interval_ns // 8 + random % (interval_ns // 4 + 1)

@@ -41,7 +41,7 @@ class Transfer:
             if not groups or me in groups[0] or me not in groups[1] or token_range in self.fetched:
                 continue
             sources = [home for home in groups[0] if home != ring.state.dead]
-            if not await self._reconciled(token_range, sources, min(n - self._w_min + 1, len(sources))):
+            if not await self._reconcile_range(token_range, sources, min(n - self._w_min + 1, len(sources))):
                 return f"token range {token_range}, to be fetched from {', '.join(sources)}"
             if ring.version != version:
                 return "a newer ring"
@@ -60,7 +60,7 @@ class Transfer:
             homes = self._ring.holders(token_range, n)
             if me in homes or not kept.records:
                 continue
-            if not await self._reconciled(token_range, homes, len(homes)):
+            if not await self._reconcile_range(token_range, homes, len(homes)):
                 return f"token range {token_range}, to be handed over to {', '.join(homes)}"
             if self.ahead or self._ring.holders(token_range, n) != homes:
                 return "a newer ring"
@@ -83,7 +83,7 @@ class Transfer:
         self._replica.drop(key)
         self._runtime.check_invariant(CopyDeleted(key))
 
-    async def _reconciled(self, token_range: int, peers: Iterable[str], need: int) -> bool:
+    async def _reconcile_range(self, token_range: int, peers: Iterable[str], need: int) -> bool:
         """Exchanges a range with every peer that seems up. Returns whether at least `need` exchanges succeeded."""
         reached = 0
         for peer in sorted(peers, key=lambda p: not self._gossip.up(p)):

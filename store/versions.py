@@ -66,7 +66,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def deleted(self) -> bool:
         return self.end is True
 
-    def gone(self, wall_ns: int) -> bool:
+    def is_gone(self, wall_ns: int) -> bool:
         """Returns whether the version is deleted, or expired at this time."""
         end = self.end
         return end is True or (end is not False and end <= wall_ns)
@@ -162,7 +162,7 @@ def _ascend(keys: list[Any]) -> bool:
     return all(a < b for a, b in pairwise(keys))
 
 
-def merged(held: bytes, incoming: bytes, *, lww: bool) -> bytes:
+def merge_encoded(held: bytes, incoming: bytes, *, lww: bool) -> bytes:
     """Merges two encoded records. If one of them already contains everything, returns that one unchanged."""
     a, b = decode(held), decode(incoming)
     joined = sync_lww(a, b) if lww else sync(a, b)
@@ -283,7 +283,7 @@ def expire(record: Record, actor: int, wall_ns: int) -> Record:
     The clock is not shortened. If it lost the entry of `actor` or of an expired value, the other replicas would keep
     this value and send it back, again and again. The next `put` shortens the clock.
     """
-    kept = [v for v in record.versions if not (v.gone(wall_ns) and v.end is not True)]
+    kept = [v for v in record.versions if not (v.is_gone(wall_ns) and v.end is not True)]
     counter = counters(record.clock).get(actor, 0) + 1
     if all(v.end is True for v in kept):
         kept.append(Version(actor, counter, wall_ns, b"", True))

@@ -69,7 +69,7 @@ class Write:
         in time.
         """
         self._asked: set[str] = set()
-        self._id = c.calls.open(self._answered, WriteDone, self._asked)
+        self._id = c.calls.open(self._on_answer, WriteDone, self._asked)
         self._closed = False
         c.rounds.begin(key)
         self._timer = c.runtime.call_later(min(c.replica_timeout_ns, quorum.timeout_ns), self._timed_out)
@@ -93,7 +93,7 @@ class Write:
         for home in down:
             self._use_fallback(home)
 
-    def _answered(self, src: str, message: WriteDone) -> None:
+    def _on_answer(self, src: str, message: WriteDone) -> None:
         self._confirm(src, self._fallback_for.get(src, src))
 
     def _confirm(self, node: str, home: str) -> None:
@@ -197,7 +197,7 @@ class Write:
             if c.sloppy:
                 (self._keep_hint if over else self._use_fallback)(home)
         if over and not self.future.done():
-            self.future.set_exception(c.failed("put", self._quorum, *self._count()))
+            self.future.set_exception(c.count_failure("put", self._quorum, *self._count()))
         if over or (self.future.done() and not c.sloppy):
             self._close()
         else:

@@ -78,7 +78,7 @@ def run(options: Mapping[str, Any]) -> Result:
     from sunder.harness.run import runner
     from sunder.harness.run.configuration import resolve
 
-    settings = resolve(_registered(options))
+    settings = resolve(_register_objects(options))
     if settings.mutant is not None:
         raise UsageError(
             f"a planted bug needs a separate process: use `sunder run --mutant {settings.mutant}`"
@@ -90,13 +90,13 @@ def replay(source: str | Path | Mapping[str, Any], options: Mapping[str, Any]) -
     from sunder.harness.reproduce import inputs
     from sunder.harness.run import runner
 
-    own = _registered(options)
+    own = _register_objects(options)
     saved = inputs.of_schedule(source) if isinstance(source, Mapping) else inputs.read(Path(source))
     settings = inputs.settings_in(saved, own.get("world", saved.settings.world), own)
     return _of(runner.run(settings, saved.schedule))
 
 
-def _registered(options: Mapping[str, Any]) -> dict[str, Any]:
+def _register_objects(options: Mapping[str, Any]) -> dict[str, Any]:
     """Registers the caller's own workloads, nemeses, systems and checkers.
 
     Returns the options, with names instead of these objects.
@@ -140,7 +140,8 @@ def check(
         MODELS[OWN_MODEL], DATA_TYPES[OWN_MODEL] = model, describe_users_model(OWN_MODEL)
         model = OWN_MODEL
     names = [
-        each if isinstance(each, str) else _registered({"checkers": each})["checkers"] for each in checkers
+        each if isinstance(each, str) else _register_objects({"checkers": each})["checkers"]
+        for each in checkers
     ]
     options = parse_options(
         model=model or None, isolation=isolation or None, nil_reads=nil_reads or None, operations=operations

@@ -28,17 +28,17 @@ Answer = Callable[[Op], tuple[int, Op]]
 
 def quick(op: Op) -> tuple[int, Op]:
     """Succeeds at once."""
-    return 0, op.completed("ok", op.value)
+    return 0, op.complete_as("ok", op.value)
 
 
 def perfect(op: Op) -> tuple[int, Op]:
     """Lets each operation succeed after 10 ns."""
-    return 10, op.completed("ok", op.value)
+    return 10, op.complete_as("ok", op.value)
 
 
 def imperfect(op: Op) -> tuple[int, Op]:
     """Each answer takes 10 ns. The outcomes are ok, info and fail in turn."""
-    return 10, op.completed(("ok", "info", "fail")[op.index // 2 % 3], op.value)
+    return 10, op.complete_as(("ok", "info", "fail")[op.index // 2 % 3], op.value)
 
 
 def count(name: str = "put", most: int | None = None) -> Generator:

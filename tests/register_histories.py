@@ -105,15 +105,15 @@ def write(size: int, wrong: int, unanswered: int, seed: int) -> History:
             op = waiting.pop(process)
             answer = answers.pop(process, None)
             if silent:
-                events.append(op.completed("info"))
+                events.append(op.complete_as("info"))
                 named[client] = clients + last
             elif op.f == "get":
                 shown = random.choice([*held, answer]) if slip else answer
-                events.append(op.completed("ok", [] if shown is None else [shown]))
+                events.append(op.complete_as("ok", [] if shown is None else [shown]))
             else:
                 done = answer if op.f == "cas" else True
                 events.append(
-                    op.completed("ok" if bool(done) != (slip and op.f == "cas") else "fail", op.value)
+                    op.complete_as("ok" if bool(done) != (slip and op.f == "cas") else "fail", op.value)
                 )
     return History(Header(guarantees={"linearizability": terms}), events)
 
@@ -166,7 +166,7 @@ def _overlapping(calls: int, again: bool, seed: int) -> History:
             events.append(begun[i])
         elif f == "get":
             found = random.choice(shown)
-            events.append(begun[i].completed("ok", [] if found is None else [found]))
+            events.append(begun[i].complete_as("ok", [] if found is None else [found]))
         else:
-            events.append(begun[i].completed("ok" if random.random() < 0.85 else "info", value))
+            events.append(begun[i].complete_as("ok" if random.random() < 0.85 else "info", value))
     return History(Header(guarantees={"linearizability": True}), events)

@@ -94,7 +94,7 @@ class Writer:
 
     def both(self, op: Op, kind: Any, value: Any = None, **meta: Any) -> None:
         self.add(op)
-        self.add(op.completed(kind, value, **meta))
+        self.add(op.complete_as(kind, value, **meta))
 
 
 def register_histories() -> st.SearchStrategy[History]:
@@ -143,7 +143,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
                 meta["truncated"] = True
             if kind == "ok" and op.f != "get" and w.chance(50):
                 meta["returned"] = shown(op.key)
-            w.add(op.completed(kind, value, **meta))
+            w.add(op.complete_as(kind, value, **meta))
             continue
         key = w.any(KEYS) if w.chance(30) else KEYS[0]
         f = w.any(["put", "put", "put", "get", "delete"])
@@ -259,16 +259,16 @@ def _elements(size: int, wrong: int, seed: int) -> History:
             op = waiting.pop(process)
             kind = w.any(["ok"] * 8 + ["info", "info", "fail"])
             if op.f == "read":
-                w.add(op.completed("fail") if kind != "ok" else op.completed("ok", shown(op.key)))
+                w.add(op.complete_as("fail") if kind != "ok" else op.complete_as("ok", shown(op.key)))
             elif op.f == "remove" and kind == "ok":
                 observed = w.chance(80)
                 if observed:
                     removed.add(op.value)
-                w.add(op.completed(kind, op.value, observed=observed))
+                w.add(op.complete_as(kind, op.value, observed=observed))
             else:
                 if kind == "fail" and not w.slip():
                     there[op.key].remove(op.value) if op.f == "add" else None
-                w.add(op.completed(kind, op.value))
+                w.add(op.complete_as(kind, op.value))
             continue
         key = w.any(KEYS) if w.chance(30) else KEYS[0]
         f = w.any(["add", "add", "read", "remove"])
@@ -343,11 +343,11 @@ def _single_value(size: int, wrong: int, seed: int) -> History:
             if op.f == "get":
                 shown = w.any([*written, *written, 77]) if slip else answer
                 shown = [shown, 9] if slip and w.chance(10) else [] if shown is None else [shown]
-                w.add(op.completed("fail") if unknown else op.completed("ok", shown))
+                w.add(op.complete_as("fail") if unknown else op.complete_as("ok", shown))
             else:
                 done = answer if op.f == "cas" else True
                 kind = "info" if unknown else "ok" if done or slip else "fail"
-                w.add(op.completed("fail" if slip and w.chance(20) else kind, op.value))
+                w.add(op.complete_as("fail" if slip and w.chance(20) else kind, op.value))
     return History(Header(nodes=NODES), w.events)
 
 
@@ -370,7 +370,7 @@ def _faults(size: int, wrong: int, seed: int) -> History:
             enclosing = Op("nemesis", "invoke", "quiesce", None, {}, meta={"heal": True})
             w.add(enclosing)
             w.both(fault, "ok", {"verified": True, "fired": 1})
-            w.add(enclosing.completed("ok", {"verified": True}))
+            w.add(enclosing.complete_as("ok", {"verified": True}))
             continue
         match w.any(["told"] * 7 + ["refused", "silent", "odd"]):
             case "told":

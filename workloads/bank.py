@@ -3,13 +3,13 @@
 from typing import Any
 
 from sunder.history.generator import Ask, Context
-from sunder.workloads.pass_through import numbered, workload
+from sunder.workloads.pass_through import number_keys, workload
 from sunder.workloads.workload import Options
 
 KEY = "bank"
 AMOUNT_MAX = 5
 
-accounts = numbered("account")
+accounts = number_keys("account")
 
 
 @workload(

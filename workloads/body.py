@@ -43,13 +43,13 @@ def id_of(body: bytes) -> int | str:
     try:
         return _decode(body).id
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return quoted(body)
+        return quote_body(body)
 
 
-def quoted(body: bytes) -> str:
+def quote_body(body: bytes) -> str:
     r"""Returns the first bytes of a body in quotes, with escapes for all that are not printable ASCII.
 
-    >>> print(quoted(b"caf\xe9\n"))
+    >>> print(quote_body(b"caf\xe9\n"))
     'caf\xe9\n'
     """
     # The checksum keeps long answers apart that begin with the same bytes.

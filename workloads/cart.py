@@ -41,14 +41,14 @@ class _Client(StoreClient):
         added, removed = cart.added, cart.removed
         observed: dict[str, bool] = {}
         if op.f == "read":
-            return op.completed("ok", cart.items())
+            return op.complete_as("ok", cart.items())
         if op.f == "add":
             added = [*added, op.value]
         elif op.value in cart.items():
             removed = [*removed, op.value]
             observed["observed"] = True
         else:
-            return op.completed("ok", op.value, observed=False)
+            return op.complete_as("ok", op.value, observed=False)
         after = Cart(op.meta["id"], added, removed)
         done, _ = await self._write(op, recorder, after.id, body.encode(after), read, **observed)
         return done

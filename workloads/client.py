@@ -21,7 +21,7 @@ class Client(Protocol):
         ...
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
-        """Performs the operation. Returns `op.completed("ok" | "fail" | "info", ...)` for the same process and `f`.
+        """Performs the operation. Returns `op.complete_as("ok" | "fail" | "info", ...)` for the same process and `f`.
 
         An exception is treated as a bug of the harness: the operation becomes `info`, and the run reports it. If an
         operation consists of several requests, the client records each request with `recorder.invoke` and

@@ -23,8 +23,8 @@ class _Client(ContextClient):
 
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
         if not read.ids:
-            return self._remembered(op.completed("ok", op.value), read)
-        return self._remembered(*await self._write(op, recorder, op.value, None, read))
+            return self._remember_answer(op.complete_as("ok", op.value), read)
+        return self._remember_answer(*await self._write(op, recorder, op.value, None, read))
 
 
 @workload(

@@ -4,10 +4,10 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Operations
-from sunder.workloads.pass_through import PassThrough, PassThroughClient, numbered, workload
+from sunder.workloads.pass_through import PassThrough, PassThroughClient, number_keys, workload
 from sunder.workloads.workload import Options
 
-partitions = numbered("partition")
+partitions = number_keys("partition")
 
 
 class _Client(PassThroughClient):
@@ -20,7 +20,7 @@ class _Client(PassThroughClient):
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
         if op.f == "assign":
             self._next = {partition: self._next.get(partition, 0) for partition in op.value}
-            return op.completed("ok", op.value)
+            return op.complete_as("ok", op.value)
         if op.f == "send":
             return await super().invoke(op, recorder)
         done = await self._perform(op, {op.key: 0} if op.meta.get("final") else self._next)

@@ -21,7 +21,7 @@ from sunder.workloads.workload import Options
 Keys = Callable[[Options], list[str]]
 
 
-def numbered(word: str) -> Keys:
+def number_keys(word: str) -> Keys:
     """Returns a function that names the keys of a workload, such as k0, k1 and k2."""
     return lambda options: [f"{word}{i}" for i in range(options.keys)]
 
@@ -72,12 +72,12 @@ class PassThroughClient:
         """Sends the operation with this value, and returns its completion."""
         self._connection.hold_ns = op.meta.get(HOLD, 0)
         try:
-            return op.completed("ok", await self._connection.perform(op.f, op.key, value))
+            return op.complete_as("ok", await self._connection.perform(op.f, op.key, value))
         except Definite as problem:
-            return op.completed("fail", op.value, error=str(problem))
+            return op.complete_as("fail", op.value, error=str(problem))
         except Indefinite as problem:
             outcome = "fail" if self._reads_only(op) else "info"
-            return op.completed(outcome, op.value, error=str(problem))
+            return op.complete_as(outcome, op.value, error=str(problem))
 
     def _reads_only(self, op: Op) -> bool:
         return op.f in self._workload.reads or (op.f == "txn" and all(step[0] == "r" for step in op.value))
@@ -97,7 +97,7 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     final_f: str
     asks: Callable[[Options], Generator]
     """Returns the generator of the operations. The pauses between them are added later."""
-    named: Keys = numbered("k")
+    named: Keys = number_keys("k")
     """Returns the keys to read at the end."""
     final_value: Callable[[str, Options], Any] = lambda key, options: None
     """Returns the value of the final read of a key."""
@@ -149,9 +149,9 @@ def workload(
     The function's name and the first paragraph of its docstring describe the workload.
     """
 
-    def made(ask: Callable[[Context, int, Options], Ask]) -> Declared:
+    def make_workload(ask: Callable[[Context, int, Options], Ask]) -> Declared:
         name, docstring = ask.__name__.replace("_", "-"), getdoc(ask) or ""
         description = " ".join(docstring.partition("\n\n")[0].split())
         return kind(name=name, description=description, asks=each(ask), **fields)
 
-    return made
+    return make_workload

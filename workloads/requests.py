@@ -44,9 +44,9 @@ async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
     try:
         siblings = await connection.get(op.key, r=r, pr=pr)
     except (Definite, Indefinite) as problem:
-        return op.completed("fail", error=str(problem)), Read()
+        return op.complete_as("fail", error=str(problem)), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
-    return op.completed("ok", list(read.ids), **marks(siblings)), read
+    return op.complete_as("ok", list(read.ids), **marks(siblings)), read
 
 
 async def write(
@@ -64,12 +64,12 @@ async def write(
                 op.key, content, context=context, w=w, pw=pw, ttl_seconds=ttl_seconds
             )
     except Definite as problem:
-        return op.completed("fail", op.value, error=str(problem)), Read()
+        return op.complete_as("fail", op.value, error=str(problem)), Read()
     except Indefinite as problem:
-        return op.completed("info", op.value, error=str(problem)), Read()
+        return op.complete_as("info", op.value, error=str(problem)), Read()
     read = Read(siblings, tuple(body.ids(siblings.values)))
     returned = {"returned": list(read.ids)} if siblings.shown else {}
-    return op.completed("ok", op.value, **returned, **marks(siblings)), read
+    return op.complete_as("ok", op.value, **returned, **marks(siblings)), read
 
 
 class StoreClient:
@@ -87,7 +87,7 @@ class StoreClient:
         """Reads the key first, because the operation depends on its current values."""
         got, read = await self._get(op, recorder)
         if got.type != "ok":
-            return op.completed("fail", op.value, error=got.error)
+            return op.complete_as("fail", op.value, error=got.error)
         return await self._perform(op, recorder, read)
 
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
@@ -116,7 +116,7 @@ class StoreClient:
         done, left = await write(self._connection, recorder.invoke(op), content, read.siblings.context)
         kind = recorder.complete(done).type
         assert kind != "invoke", done
-        return outer.completed(kind, outer.value, error=done.error, **meta), left
+        return outer.complete_as(kind, outer.value, error=done.error, **meta), left
 
 
 REMEMBERED = 3
@@ -157,9 +157,9 @@ class ContextClient(StoreClient):
         else:
             content = body.encode(body.Body(op.value)) if op.f == "put" else None
             done, read = await write(self._connection, op, content, self._context(op).siblings.context)
-        return self._remembered(done, read)
+        return self._remember_answer(done, read)
 
-    def _remembered(self, done: Op, read: Read) -> Op:
+    def _remember_answer(self, done: Op, read: Read) -> Op:
         """Remembers the answer to an operation, so that later writes can use its context. Returns the completion."""
         if done.type == "ok" and read.siblings.shown:
             answers = self._answers.setdefault(done.key, [])

@@ -22,7 +22,7 @@ class _Client(StoreClient):
         if op.f == "read":
             # Show a malformed set as an element, so that the verdict quotes it.
             malformed = [each for each in read.siblings.values if not body.readable((each,), body.Elements)]
-            return op.completed("ok", [*elements, *map(body.quoted, malformed)])
+            return op.complete_as("ok", [*elements, *map(body.quote_body, malformed)])
         content = body.encode(body.Elements(op.value, [*elements, op.value]))
         done, _ = await self._write(op, recorder, op.value, content, read)
         return done

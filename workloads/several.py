@@ -44,7 +44,7 @@ class SeveralClient:
             client.close()
 
 
-def combined(name: str, parts: tuple[Workload, ...]) -> Several:
+def combine_workloads(name: str, parts: tuple[Workload, ...]) -> Several:
     """Returns a workload that runs all of these workloads at once."""
     values: dict[str, Any] = {}
     for part in parts:
@@ -81,7 +81,7 @@ class Workloads(dict[str, Workload]):
         parts = name.split(",")
         if len(parts) == 1:
             raise KeyError(name)
-        return combined(name, tuple(self[part] for part in parts))
+        return combine_workloads(name, tuple(self[part] for part in parts))
 
     def __contains__(self, name: object) -> bool:
         return super().__contains__(name) or (

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.collections.elements import impossible_elements, lost_element, presence, reads_by_key
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
 
 
@@ -83,7 +83,7 @@ class Cart:
             undecided = ["no read succeeded"]
         elif not (undecided or counts.judged):
             undecided.append("no add or remove was acknowledged")
-        evidence = {**capped("lost", lost), **capped("came_back", back)}
+        evidence = {**cap_list("lost", lost), **cap_list("came_back", back)}
         return conclude(history, self, found, undecided, counts=counts, evidence=evidence)
 
 

@@ -23,8 +23,8 @@ from sunder.checkers.verdict import (
     and_more,
     anomaly,
     conclude,
+    explain_untested,
     garbled_answers,
-    untested,
 )
 from sunder.history.history import NEVER, History, Operation
 
@@ -158,7 +158,7 @@ class Counter:
                 order = judge_order(CounterObject(ops, first), guarantee.consistency, "the counter")
                 found.include(filter(None, [order.anomaly]))
                 not_judged.append(order.not_judged)
-        if not undecided and (why := untested(read=judged, changed=tested)):
+        if not undecided and (why := explain_untested(read=judged, changed=tested)):
             undecided.append(why.replace("no read", "no final read") if final else why)
         evidence = {"acknowledged": acknowledged, "reads": judged}
         return conclude(history, self, found, undecided, evidence=evidence, not_judged=not_judged)

@@ -89,7 +89,7 @@ class PartitionedLog:
                     partition(op.key).show(op.value, op.invoke.value, op)
             if op.f == "poll" and op.type == "ok" and op.meta.get("final"):
                 partition(op.key).ends.append(op)
-            for key, offset, record in _returned(op):
+            for key, offset, record in _read_records(op):
                 partition(key).polled.setdefault(record, op)
                 partition(key).show(offset, record, op)
                 partition(key).places[offset] = record
@@ -117,7 +117,7 @@ class PartitionedLog:
         return conclude(history, self, found, undecided, evidence=evidence)
 
 
-def _returned(op: Operation) -> list[tuple[Any, int, Any]]:
+def _read_records(op: Operation) -> list[tuple[Any, int, Any]]:
     """Returns the records of a poll, as (partition, offset, record)."""
     return cast("list[tuple[Any, int, Any]]", op.value or []) if op.f == "poll" and op.type == "ok" else []
 
@@ -151,12 +151,14 @@ def _judge(partition: Partition, committed: Committed) -> Iterator[Anomaly]:
                 (partition.at[b][record], f"shows it at {b}"),
             ]
             yield anomaly("duplicate", key, message, steps)
-    yield from _lost(partition, offsets, committed)
-    yield from _vanished(partition)
+    yield from _find_lost_records(partition, offsets, committed)
+    yield from _find_vanished_records(partition)
     yield from _sent_in_order(partition, offsets)
 
 
-def _lost(partition: Partition, offsets: dict[Any, list[int]], committed: Committed) -> Iterator[Anomaly]:
+def _find_lost_records(
+    partition: Partition, offsets: dict[Any, list[int]], committed: Committed
+) -> Iterator[Anomaly]:
     """Finds stored records that no consumer got, although a consumer got a later record or reached the end.
 
     A record is stored if it was acknowledged, or if a consumer got another record of its transaction.
@@ -208,15 +210,15 @@ def _lost(partition: Partition, offsets: dict[Any, list[int]], committed: Commit
         yield anomaly("lost", partition.key, message, steps)
 
 
-def _vanished(partition: Partition) -> Iterator[Anomaly]:
+def _find_vanished_records(partition: Partition) -> Iterator[Anomaly]:
     """Finds records that a consumer got, although a later poll of the whole partition did not return them."""
     for final in partition.ends:
-        returned = {offset for _, offset, _ in _returned(final)}
+        returned = {offset for _, offset, _ in _read_records(final)}
         for offset, record in partition.places.items():
             poll = partition.polled[record]
             if offset in returned or poll.end > final.index:
                 continue
-            if [partition.key, offset, record] in map(list, _returned(poll)):
+            if [partition.key, offset, record] in map(list, _read_records(poll)):
                 message = (
                     f"a consumer got record {record} at offset {offset} of partition {partition.key}, but a later poll "
                     "of the whole partition did not return it"
@@ -237,7 +239,7 @@ class _Stored(NamedTuple):
     record: Any
 
 
-def _stored(partition: Partition, offsets: dict[Any, list[int]]) -> Iterator[_Stored]:
+def _order_records(partition: Partition, offsets: dict[Any, list[int]]) -> Iterator[_Stored]:
     """Yields the records whose order is known. Assigns equal records to their offsets in the order in which they were
     sent."""
     for record, places in offsets.items():
@@ -257,7 +259,7 @@ def _stored(partition: Partition, offsets: dict[Any, list[int]]) -> Iterator[_St
 def _sent_in_order(partition: Partition, offsets: dict[Any, list[int]]) -> Iterator[Anomaly]:
     """Finds records that got a lower offset than an earlier record. A record is earlier if it was stored before the
     other one was sent, or if it comes first in the same batch."""
-    stored = sorted(_stored(partition, offsets), key=lambda each: each.send.index)
+    stored = sorted(_order_records(partition, offsets), key=lambda each: each.send.index)
     ended = sorted(stored, key=attrgetter("end"), reverse=True)
     highest: _Stored | None = None
     batches: dict[Any, _Stored] = {}
@@ -301,7 +303,7 @@ def _consumers(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterat
         if op.type != "ok" or op.process in subscribed or op.meta.get("rebalanced") or op.meta.get("final"):
             mine.clear()
         read: defaultdict[Any, list[tuple[int, Operation]]] = defaultdict(list)
-        for key, offset, _ in _returned(op):
+        for key, offset, _ in _read_records(op):
             read[key].append((offset, op))
         for key, found in read.items():
             before = [mine[key]] if key in mine else []
@@ -328,7 +330,7 @@ def _circular(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterato
         reader = op.meta.get("transaction")
         if reader is None:
             continue
-        for key, _, record in _returned(op):
+        for key, _, record in _read_records(op):
             send = partitions[key].sent[record] if partitions[key].single(record) else None
             if send is not None and (writer := send.meta.get("transaction")) is not None:
                 graph.add(writer, reader, Dependency("wr", key, None, record))

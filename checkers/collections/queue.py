@@ -76,7 +76,7 @@ class Queue:
             for op in ops:
                 if op.f == "enqueue":
                     sends[op.invoke.value].append(op)
-                for value in _delivered(op):
+                for value in _list_deliveries(op):
                     # A queue that repeats messages may also repeat those from before the test.
                     repeated_old = repeats and value in old and value not in sends
                     if old[value]:
@@ -85,7 +85,7 @@ class Queue:
                         takes[value].append(op)
             found += [a for value, by in takes.items() if (a := _wrong(value, by, sends.get(value, [])))]
             counts.update(sent=len(sends), delivered=len(takes))
-            held = _held(ops)
+            held = _count_held_messages(ops)
             exact = not (held(NEVER) or repeats)
             emptied = max((op.index for op in ops if _says_empty(op)), default=-1) if exact else -1
             # With several queues, it is unknown which one contained the messages from before the test. So do not report
@@ -108,15 +108,15 @@ class Queue:
                 # out.
                 if not (v in repeated and number and m.take)
             ]
-            left = _left(messages, ops, fifo=fifo, repeats=repeats)
+            left = _find_departures(messages, ops, fifo=fifo, repeats=repeats)
             missing = [m for m in messages if m.take is None and m.sent != NEVER]
             lost = [(m, proof) for m, proof in left if m.take is None]
             unclear += len(missing) - len(lost)
-            found += _lost(lost, _unanswered(ops), held, sends, takes)
-            returned = held if repeats or not fifo else _held([])
+            found += _find_lost_messages(lost, _find_unanswered_takes(ops), held, sends, takes)
+            returned = held if repeats or not fifo else _count_held_messages([])
             found += _falsely_empty(messages, ops, returned)
             if fifo:
-                found += _reordered(messages, left, ops, takes, returned)
+                found += _find_reordered_messages(messages, left, ops, takes, returned)
             alike |= fifo and bool(repeated)
             counts["missing"] += len(missing)
         if repeats:
@@ -135,7 +135,7 @@ class Queue:
         return conclude(history, self, found, undecided, evidence=dict(counts))
 
 
-def _delivered(op: Operation) -> list[Any]:
+def _list_deliveries(op: Operation) -> list[Any]:
     if op.f == "enqueue" or op.type != "ok" or op.value is None:
         return []
     value: Any = op.value
@@ -144,7 +144,7 @@ def _delivered(op: Operation) -> list[Any]:
 
 def _says_empty(op: Operation) -> bool:
     """Whether the operation shows that the queue was empty. A drain takes messages until the queue is empty."""
-    return op.type == "ok" and (op.f == "drain" or (op.f == "dequeue" and not _delivered(op)))
+    return op.type == "ok" and (op.f == "drain" or (op.f == "dequeue" and not _list_deliveries(op)))
 
 
 def _copies(
@@ -182,20 +182,20 @@ def _copies(
             yield Message(send, ends[number], None, NEVER)
 
 
-def _unanswered(ops: list[Operation]) -> list[Operation]:
+def _find_unanswered_takes(ops: list[Operation]) -> list[Operation]:
     """Returns the operations that may have taken messages, although they have no answer."""
     return [op for op in ops if op.f != "enqueue" and op.type == "info"]
 
 
-def _held(ops: list[Operation]) -> Callable[[int], float]:
+def _count_held_messages(ops: list[Operation]) -> Callable[[int], float]:
     """Returns a function that tells how many messages unanswered operations may have taken before an event."""
-    unanswered = _unanswered(ops)
+    unanswered = _find_unanswered_takes(ops)
     in_batches = any(op.f == "dequeue" and isinstance(op.value, list) for op in ops)
     held = list(accumulate((inf if in_batches or op.f == "drain" else 1 for op in unanswered), initial=0))
     return lambda event: held[bisect_left(unanswered, event, key=lambda op: op.index)]
 
 
-def _left(
+def _find_departures(
     messages: list[Message], ops: list[Operation], *, fifo: bool, repeats: bool
 ) -> list[tuple[Message, Proof]]:
     """Returns the messages that had certainly left the queue at some event, each with the earliest proof.
@@ -221,7 +221,7 @@ def _left(
     return [(m, first[number - 1]) for m, number in zip(messages, later, strict=True) if number]
 
 
-def _lost(
+def _find_lost_messages(
     missing: list[tuple[Message, Proof]],
     unanswered: list[Operation],
     held: Callable[[int], float],
@@ -330,14 +330,14 @@ def _wrong(value: Any, by: list[Operation], sends: list[Operation]) -> Anomaly |
     return None
 
 
-def _reordered(
+def _find_reordered_messages(
     messages: list[Message],
     left: list[tuple[Message, Proof]],
     ops: list[Operation],
     takes: dict[Any, list[Operation]],
     returned: Callable[[int], float],
 ) -> Iterator[Anomaly]:
-    """Finds pairs of messages that were delivered in the wrong order. `left` has the result of `_left`.
+    """Finds pairs of messages that were delivered in the wrong order. `left` has the result of `_find_departures`.
 
     Unanswered operations may have taken messages in the right order. If the queue delivers these messages again later,
     they only seem to be late. `returned` tells how many such messages there may be at an event.
@@ -353,14 +353,14 @@ def _reordered(
             copies[m.value].append(m)
     for op in ops:
         own: dict[Any, Iterator[Message]] = {}
-        for value, times in Counter(_delivered(op)).items():
+        for value, times in Counter(_list_deliveries(op)).items():
             last = bisect_left(takes[value], op.end, key=attrgetter("index"))
             first = bisect_left(copies[value], op.index, key=attrgetter("taken"))
             if first == last - times and takes[value][first] is op:
                 # While this operation ran, no other one took a message with this value. So these copies belong to this
                 # operation.
                 own[value] = iter(copies[value][first:last])
-        batch = [m for value in _delivered(op) if (m := next(own.get(value, iter(())), None))]
+        batch = [m for value in _list_deliveries(op) if (m := next(own.get(value, iter(())), None))]
         newest = accumulate(batch, lambda a, b: max(a, b, key=lambda each: each.send.index))
         pairs += [
             (m, other) for other, m in zip(newest, batch[1:], strict=False) if m.sent < other.send.index

@@ -26,7 +26,7 @@ from sunder.checkers.collections.elements import (
 )
 from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.guarantees import Consistency, SetGuarantee
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, guaranteed
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
 from sunder.history.history import NEVER, History, Operation
 
 if TYPE_CHECKING:
@@ -46,14 +46,14 @@ class SetFull:
     )
 
     def check(self, history: History) -> Verdict:
-        given = guaranteed(history, self.name)
+        given = get_guarantee_options(history, self.name)
         guarantee = msgspec.convert(given, SetGuarantee)
         counts, unread = SetCounts(), dict[Any, int]()
         found: list[Anomaly] = []
         lost: list[Any] = []
         unclear: list[str] = []
         stale = False
-        sure = None if given else history.run_kernels(_compiled)
+        sure = None if given else history.run_kernels(_run_kernel)
         if sure is not None:
             counts, unread = sure.counts, sure.unread
             history = history.part(sure.rows)
@@ -101,7 +101,7 @@ class SetFull:
             found,
             undecided,
             counts=counts,
-            evidence=capped("lost", lost),
+            evidence=cap_list("lost", lost),
             not_judged=[not_judged_unless_linearizable("stale reads of the set")] if stale else [],
         )
         if len(lost) > 1:
@@ -142,11 +142,11 @@ def _adds(history: History, guarantee: SetGuarantee, *, merged: bool) -> dict[An
         tried = Operation(op.invoke) if guarantee.reads == "last" and op.type == "fail" else op
         before = added.setdefault(op.invoke.value, tried)
         if merged and before is not tried:
-            added[op.invoke.value] = _merged(before, tried)
+            added[op.invoke.value] = _merge_adds(before, tried)
     return adds
 
 
-def _merged(before: Operation, now: Operation) -> Operation:
+def _merge_adds(before: Operation, now: Operation) -> Operation:
     """Merges two adds of the same element. The result begins with the first add, and ends with the first acknowledgement."""
     if not before.possible or not now.possible:
         return now if not before.possible else before
@@ -166,7 +166,7 @@ def _without_duplicates(reads: Reads) -> Reads:
     return Reads(every, (), every[-1] if every else None)
 
 
-def _compiled(history: History) -> Sets:
+def _run_kernel(history: History) -> Sets:
     from sunder.checkers.collections.kernels import sets  # noqa: PLC0415  loads numba
 
     return sets(history)
@@ -294,9 +294,9 @@ class SetOrder:
         for first, second in self.contradictions:
             yield _contradictory(first, second, self._only_in(first, second), self._only_in(second, first))
         for earlier, later in self.violations(level):
-            yield self._explained(earlier, later)
+            yield self._explain_violation(earlier, later)
 
-    def _explained(self, earlier: _Placed, later: _Placed) -> Anomaly:
+    def _explain_violation(self, earlier: _Placed, later: _Placed) -> Anomaly:
         """Describes a violation: `earlier` had to come first, but a read that should show its effect does not."""
         read = later if later.reads_only else self._first[later.op.invoke.value]
         missing = self._only_in(earlier.op, read.op)

@@ -24,7 +24,7 @@ import msgspec
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.health.agreement import Measured, measure, rounds
 from sunder.checkers.health.faults import evidence, seen_after
-from sunder.checkers.observations import Stage, homes, stage
+from sunder.checkers.observations import Stage, find_home_replicas, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import History, Operation
@@ -62,7 +62,11 @@ class Convergence:
         after = guarantee.after
         counts = ConvergenceCounts()
         measured = measure(history, guarantee.seconds_max) if guarantee.same_hashes else None
-        if after == "replication" or history.observed("answer") or history.observed("agreement"):
+        if (
+            after == "replication"
+            or history.select_observations("answer")
+            or history.select_observations("agreement")
+        ):
             return _compare_answers(history, counts, measured)
         doubts: list[str] = []
         undecided: list[str] = []
@@ -74,7 +78,7 @@ class Convergence:
         if after in AGREED_AT:
             found += diverged
             undecided += doubts
-        elif not history.observed("replica", "quiet"):
+        elif not history.select_observations("replica", "quiet"):
             undecided.append("no node was observed after the heal")
         if guarantee.one_ring:
             found += _unsettled_ring(history)
@@ -126,7 +130,7 @@ def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
 def _compare_answers(history: History, counts: ConvergenceCounts, measured: Measured | None) -> Verdict:
     """Judges the comparison of all nodes' answers after the heal (harness/run/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
-    for look in history.observed("answer"):
+    for look in history.select_observations("answer"):
         keys.setdefault(look.key, []).append(look)
     found = [each for key, looks in keys.items() if (each := _different_answers(history, key, looks))]
     counts.keys, counts.keys_diverged = sum(len(looks) > 1 for looks in keys.values()), len(found)
@@ -224,7 +228,7 @@ def _diverged_keys(
     """
     name, since = AGREED_AT.get(mechanism, ("read", "after recovery"))
     when = "after the heal" if name == "quiet" else "after the final reads"
-    after, at_home = stage(history, name), homes(history)
+    after, at_home = stage(history, name), find_home_replicas(history)
     graphs, expiry = version_graphs(history), history.once(Expiry)
     deleted = {node: frozenset(look.meta.get("deleted") or ()) for node, look in after.replicas.items()}
     pending = after.keys_with_hints
@@ -255,7 +259,7 @@ def _diverged_keys(
                 f"the home replicas of {key} differ, but the final reads that should repair them failed"
             )
         else:
-            found.append(_diverged(key, held, after, graph, since))
+            found.append(_describe_divergence(key, held, after, graph, since))
     return found
 
 
@@ -291,7 +295,7 @@ def _different_digests(measured: Measured, seconds: float, undecided: list[str])
 def _endless_anti_entropy(history: History) -> list[Anomaly]:
     """Returns an anomaly if anti-entropy kept sending keys after all writes had ended."""
     looks: dict[str | None, list[Operation]] = {}
-    for o in history.observed("exchanged", "rest"):
+    for o in history.select_observations("exchanged", "rest"):
         looks.setdefault(o.node, []).append(o)
     turns = list(zip(*looks.values(), strict=False))
     sent = [sum(o.value for o in turn) for turn in turns]
@@ -320,7 +324,7 @@ def _growing(turns: list[tuple[Operation, ...]]) -> list[Operation]:
     raise AssertionError(turns)
 
 
-def _diverged(
+def _describe_divergence(
     key: Any, held: dict[str, tuple[frozenset[Any], bool]], after: Stage, graph: Graph | None, since: str
 ) -> Anomaly:
     """Describes home replicas that differ. `held` maps each node to the ids that it holds, and to whether it has a
@@ -361,7 +365,7 @@ def _hints(history: History) -> dict[tuple[str, Any], dict[Any, _Holders]]:
     """Returns the durable hints that were observed before the final reads, by target node, key and id."""
     last: dict[Any, Operation] = {}
     """Maps each hint to the last observation that shows it."""
-    for look in history.observed("hints"):
+    for look in history.select_observations("hints"):
         if look.meta.get("stage") != "read":
             last |= {(look.node, target, key, tuple(held)): look for target, key, held in look.value}
     found: dict[tuple[str, Any], dict[Any, _Holders]] = {}
@@ -385,7 +389,7 @@ def _lost_hints(
             undecided.append(f"{target} was not observed after the heal, but a hint for it existed")
             continue
         graph = graphs.get(key) or Graph(key=key)
-        arrived = _arrived(history, graph, quiet, target)
+        arrived = _find_arrived_ids(history, graph, quiet, target)
         lost: dict[Any, _Holders] = {}
         late: dict[Any, _Holders] = {}
         for id, holders in hints.items():
@@ -415,11 +419,11 @@ def _lost_hints(
     return found
 
 
-def _arrived(history: History, graph: Graph, quiet: Stage, target: str) -> set[Any] | None:
+def _find_arrived_ids(history: History, graph: Graph, quiet: Stage, target: str) -> set[Any] | None:
     """Returns the ids of a key that the node `target` may have received. None means that any id is possible."""
-    held, tombstone = quiet.holds(target, graph.key), quiet.deleted(target, graph.key)
+    held, tombstone = quiet.holds(target, graph.key), quiet.has_tombstone(target, graph.key)
     expiry = history.once(Expiry)
-    gone = expiry.expired(graph)
+    gone = expiry.find_expired_ids(graph)
     lww = str(history.header.guarantees.get("lost_writes") or "").startswith("lww")
     if lww and (held or tombstone or (expiry.forgets_tombstones and (graph.deletes or gone))):
         return None
@@ -464,7 +468,7 @@ def _explain_hints(
         (quiet.replicas[target], f"after the heal {target} {instead}"),
         (quiet.hints[holder or ""], f"{holder} {still}"),
     ]
-    looks = [o for o in history.observed("hints") if o.node == holder and o.index > last.index]
+    looks = [o for o in history.select_observations("hints") if o.node == holder and o.index > last.index]
     context: list[Step] = [
         (o, f"the first observation of {holder} without the hint") for o in looks[:1] if lost
     ]

@@ -9,7 +9,7 @@ home replicas must hold the write or a newer value.
 import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
-from sunder.checkers.observations import homes, silent_hint_holders, stage
+from sunder.checkers.observations import find_home_replicas, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, is_guaranteed
 from sunder.history.history import History, Operation
@@ -27,14 +27,14 @@ class Durability:
     rank = ("too-few-copies",)
 
     def check(self, history: History) -> Verdict:
-        at_home, quiet = homes(history), stage(history, "quiet")
+        at_home, quiet = find_home_replicas(history), stage(history, "quiet")
         waiting = quiet.keys_with_hints
         silent = bool(silent_hint_holders(history))
         asked = guarantee_of(history, self.name, DurabilityGuarantee)
         measured = "" if is_guaranteed(history, self.name) else " (which this system does not guarantee)"
         counts, found = DurabilityCounts(), Findings(self.rank)
         for key, graph in version_graphs(history).items():
-            acknowledged = [op for _, op in graph.acknowledged()]
+            acknowledged = [op for _, op in graph.list_acknowledged_puts()]
             if not acknowledged or any(put.invoke.meta.get("ttl_seconds") for put in graph.puts.values()):
                 continue
             counts.acknowledged += len(acknowledged)
@@ -82,7 +82,7 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
             look,
             f"{look.node} keeps {id} as a hint for {target}; later the hint is gone, but {target} does not have {id}",
         )
-        for look in history.observed("hints")
+        for look in history.select_observations("hints")
         for target, key, held in look.value
         if key == put.key and id in held and not has.get(target, True)
     ]

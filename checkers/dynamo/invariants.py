@@ -44,7 +44,7 @@ class Invariants:
     rank = tuple(MESSAGES)
 
     def check(self, history: History) -> Verdict:
-        looks = history.observed("invariant")
+        looks = history.select_observations("invariant")
         anomalies = [found for look in looks if (found := _anomaly(history, look))]
         undecided = "" if history.header.world == "sim" else "only the simulator checks invariants"
         return conclude(history, self, anomalies, undecided=undecided, judged=True)

@@ -53,7 +53,7 @@ class Siblings:
             agreed = history.header.system == BUILT_IN or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
                 counts.unresolved_keys += 1
-                unresolved = _unresolved(graph, graph.final)
+                unresolved = _find_unresolved_siblings(graph, graph.final)
                 if unresolved and graph.key in owing and not graph.truncated:
                     waiting.append(f"key {graph.key} has an old sibling, but a hint for it was pending")
                 else:
@@ -109,14 +109,14 @@ def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: An
     return anomaly("false-concurrency", graph.key, message, steps)
 
 
-def _unresolved(graph: Graph, final: Operation) -> list[Anomaly]:
+def _find_unresolved_siblings(graph: Graph, final: Operation) -> list[Anomaly]:
     """Finds values that the last read shows although an acknowledged write had already replaced them.
 
     If the read also shows the value of this write, `_find_false_concurrency` reports the old value.
     """
     past = graph.closure(v for id in final.value for v in graph.contexts.get(id, ()))
     known = [v for v in dict.fromkeys(final.value) if v in graph.puts]
-    covered = graph.covered()
+    covered = graph.find_replacing_writes()
     found: list[Anomaly] = []
     for v in known:
         write = covered.get(v)

@@ -70,7 +70,9 @@ class Measured(msgspec.Struct, frozen=True):
 def rounds(history: History) -> list[tuple[Operation, Round]]:
     """Returns the observations `agreement`. Raises Malformed if one of them is damaged."""
     try:
-        return [(look, msgspec.convert(look.value, Round)) for look in history.observed("agreement")]
+        return [
+            (look, msgspec.convert(look.value, Round)) for look in history.select_observations("agreement")
+        ]
     except msgspec.ValidationError as problem:
         raise Malformed(f"an observation `agreement` cannot be read: {problem}") from None
 
@@ -135,7 +137,7 @@ def _compare_digests(history: History, begin: int) -> Iterator[Look]:
     A difference counts only after all nodes have been observed again. Otherwise, an old digest could make it look longer.
     """
     end = history.phases.get("final", len(history))
-    looks = [o for o in history.observed("digest") if begin < o.index < end and o.node is not None]
+    looks = [o for o in history.select_observations("digest") if begin < o.index < end and o.node is not None]
     nodes = len({o.node for o in looks})
     last: dict[str | None, Operation] = {}
     fresh, agreed = set[str | None](), False
@@ -173,4 +175,6 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Look:
 
 
 def _homes_of_ranges(history: History) -> dict[str, list[str]]:
-    return next((look.value for look in reversed(history.observed("ranges"))), dict[str, list[str]]())
+    return next(
+        (look.value for look in reversed(history.select_observations("ranges"))), dict[str, list[str]]()
+    )

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
-from sunder.checkers.health.faults import struck
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, met, unmet
+from sunder.checkers.health.faults import find_strike
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, mark_met, mark_unmet
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import READER
@@ -85,11 +85,15 @@ class Availability:
         for f, seen in during.items():
             seen["idle_share"] = round(_idle_share(history, windows, sorted(served[f])), 4)
         # The nodes that did not serve clients again after the last fault, with the reasons.
-        absent = {node: reason for look in history.observed("absent") for node, reason in look.value.items()}
+        absent = {
+            node: reason
+            for look in history.select_observations("absent")
+            for node, reason in look.value.items()
+        }
         # Leave out nodes whose process has exited, because the checker `crashes` judges them.
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
-        untested = _untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
+        untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
         little = (
             untested or _too_little(by_phase, during, after, faults=bool(windows)) or _unread(history, served)
         )
@@ -107,7 +111,7 @@ class Availability:
             for node in _silent(final)
             if nodes[node]["ok"] and node not in late
         ]
-        not_judged += _refused(history)
+        not_judged += _name_refusing_nodes(history)
         evidence = {
             "ok": sum(each["ok"] for each in by_phase.values()),
             "sent": phases["safety"].total(),
@@ -117,20 +121,20 @@ class Availability:
             **({"absent": absent} if absent else {}),
             "under_faults": during,
             "after_heal": after,
-            **capped("unavailable", [str(tries[0].key) for tries in unavailable]),
+            **cap_list("unavailable", [str(tries[0].key) for tries in unavailable]),
         }
         succeeded = f"{evidence['ok']:,} operations succeeded"
         if windows:
             succeeded += f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
         readable = f"all {len(final):,} keys were read after the heal"
         proofs = [
-            unmet("load", little) if little else met("load", succeeded),
-            unmet(self.name, unknown) if unknown else met(self.name, readable),
+            mark_unmet("load", little) if little else mark_met("load", succeeded),
+            mark_unmet(self.name, unknown) if unknown else mark_met(self.name, readable),
         ]
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
 
 
-def _refused(history: History) -> list[str]:
+def _name_refusing_nodes(history: History) -> list[str]:
     """Names the nodes through which one kind of operation never succeeded, such as `put` through read-only replicas."""
     if history.header.world == "sim":
         return []
@@ -143,7 +147,7 @@ def _refused(history: History) -> list[str]:
     return [f"{f} through {', '.join(each)}, because it never succeeded there" for f, each in nodes.items()]
 
 
-def _untested(*, worked: bool, read: bool, ended: bool) -> str:
+def _explain_untested(*, worked: bool, read: bool, ended: bool) -> str:
     """Says why a run proves nothing at all, or returns an empty string."""
     if not worked:
         return "no operation succeeded, so nothing was tested"
@@ -265,7 +269,7 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
     spans: list[tuple[int, int]] = []
     for op in history.nemesis:
         family = str(op.invoke.meta.get("family"))
-        begun = struck(history, op)
+        begun = find_strike(history, op)
         if op.index >= end or begun is None or op.type != "ok":
             continue
         if not op.invoke.meta.get("heal"):

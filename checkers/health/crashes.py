@@ -21,8 +21,8 @@ from sunder.checkers.verdict import (
     anomaly,
     conclude,
     how_often,
-    met,
-    unmet,
+    mark_met,
+    mark_unmet,
 )
 from sunder.history.alarms import REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.cluster_state import (
@@ -74,11 +74,11 @@ class Crashes:
     name = "crashes"
 
     def check(self, history: History) -> Verdict:
-        exits, down = _recorded(history)
-        for look in history.observed("absent"):
-            down = _converted(look, dict[str, str]) | down
+        exits, down = _read_exits(history)
+        for look in history.select_observations("absent"):
+            down = _convert_observation(look, dict[str, str]) | down
         try:
-            said = logs.scanned(history).matches
+            said = logs.read_scan(history).matches
         except Undecidable:  # an exit is a crash without its stack trace too
             said = {}
         found: list[Anomaly] = []
@@ -148,12 +148,12 @@ class _Node:
     def proof(self, down: str | None) -> Proof:
         name = f"node:{self._node}"
         if self._doubts:
-            return unmet(name, self._doubts[0])
+            return mark_unmet(name, self._doubts[0])
         if down is not None:
-            return unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
+            return mark_unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
         never = "showed no crash" if self.unjudged else "never crashed"
-        return met(name, "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]))
+        return mark_met(name, "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]))
 
 
 def _signal_in(last: Match) -> str:
@@ -225,7 +225,7 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
     elif alarm.kind == "last" and not alarm.where:
         message = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
     else:
-        message = f"Crash: {what}: {logs.quoted(alarm)}"
+        message = f"Crash: {what}: {logs.quote_alarm(alarm)}"
     context = logs.last_fault(history, ended.at_ns)
     found = anomaly(
         "crash", None, message, [(seen.look, what)], context=context, obligation=f"node:{ended.node}"
@@ -233,7 +233,7 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
     return logs.with_trace(found, alarm) if alarm else found
 
 
-def _converted(look: Operation, kind: type[T]) -> T:
+def _convert_observation(look: Operation, kind: type[T]) -> T:
     try:
         return msgspec.convert(look.value, kind)
     except msgspec.ValidationError as problem:
@@ -242,9 +242,9 @@ def _converted(look: Operation, kind: type[T]) -> T:
         ) from None
 
 
-def _recorded(history: History) -> tuple[list[Seen], dict[str, str]]:
+def _read_exits(history: History) -> tuple[list[Seen], dict[str, str]]:
     """Returns the exits that the harness has recorded, and the nodes that were down at the end."""
-    for look in history.observed("processes")[-1:]:
-        processes = _converted(look, Processes)
+    for look in history.select_observations("processes")[-1:]:
+        processes = _convert_observation(look, Processes)
         return [Seen(each, look) for each in processes.exits], processes.down
     raise Undecidable("the nodes' processes were not observed")

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
-from sunder.checkers.health.faults import description, evidence, family_of, seen_after, struck
+from sunder.checkers.health.faults import description, evidence, family_of, find_strike, seen_after
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
@@ -94,7 +94,7 @@ def _end_ns(history: History, fault: Operation, nodes: list[str]) -> int:
     for heal in heals(history, fault, nodes):
         if heal.f in STARTS:
             return max(_started_ns(history, heal, node) for node in nodes)
-        if evidence(heal).get("verified") is not False and (moment := struck(history, heal)):
+        if evidence(heal).get("verified") is not False and (moment := find_strike(history, heal)):
             # A change of the members starts a node, and ends only when this node serves clients.
             return heal.end_ns if heal.f == "settle-ring" else moment[1]
     return NEVER
@@ -104,7 +104,7 @@ def _started_ns(history: History, start: Operation, node: str) -> int:
     """Returns when a start had succeeded or failed. A node may still be starting when its heal is recorded."""
     if seen_after(start).get(node) != STARTING:
         return start.end_ns
-    for look in history.observed("cluster-state"):
+    for look in history.select_observations("cluster-state"):
         if look.index > start.end and (state := read_state(look.value)) and node not in state.silent:
             return look.end_ns
     return NEVER

@@ -9,7 +9,16 @@ from functools import partial
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.verdict import Proof, Verdict, and_more, capped, conclude, guaranteed, met, unmet
+from sunder.checkers.verdict import (
+    Proof,
+    Verdict,
+    and_more,
+    cap_list,
+    conclude,
+    get_guarantee_options,
+    mark_met,
+    mark_unmet,
+)
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
 from sunder.history.op import LEFT_OUT, NEMESIS, Op
@@ -90,18 +99,18 @@ class Faults:
             why = "the run ended before this fault was injected; make the run longer"
             # A fault of an unknown family must not vanish, so it counts for all families.
             own = [each for each in families if each == late.meta.get("family")] or families
-            named += [(family, {**_planned(late), "why": why}) for family in own]
+            named += [(family, {**_describe_planned_fault(late), "why": why}) for family in own]
         proofs = [
             proof
             for family, seen in families.items()
             if family != BACKUP
             for proof in (
                 _effect(history, family, seen, [each for own, each in named if own == family]),
-                _healed(history, family),
+                _prove_heals(history, family),
             )
         ]
         inert = [family for family, seen in families.items() if not seen["verified"]]
-        missed = capped("did_not_bite", [each for _, each in named]) if named else {}
+        missed = cap_list("did_not_bite", [each for _, each in named]) if named else {}
         return conclude(
             history,
             self,
@@ -121,19 +130,19 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     """Proves that the faults of a family had an effect until they were healed. `missed` are those that had none."""
     name = f"fault:{family}"
     if early := next(_early_ends(history, family), ""):
-        return unmet(name, early)
+        return mark_unmet(name, early)
     for op in history.nemesis if family in ("kill", "stop") else ():
         if description(op).get("upgraded") and UNCONFIRMED in seen_after(op):
-            return unmet(name, str(seen_after(op)[UNCONFIRMED]))
+            return mark_unmet(name, str(seen_after(op)[UNCONFIRMED]))
     if not seen["verified"]:
-        return unmet(name, f"not tested: {family} ({_summary(seen)})")
+        return mark_unmet(name, f"not tested: {family} ({_summary(seen)})")
     if missed and history.header.config.get("faults"):
         # The user asked for each of these faults. So report it if even one of them had no effect.
         first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
         more = and_more(len(missed) - 1)
-        return unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
+        return mark_unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
     stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
-    return met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}")
+    return mark_met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}")
 
 
 def _blocked_links(op: Operation, before: Any) -> Any:
@@ -148,14 +157,14 @@ def _blocked_links(op: Operation, before: Any) -> Any:
 
 def faults_not_injected(history: History) -> list[dict[str, Any]]:
     """Returns the planned faults that were never injected because the run ended first."""
-    return [_planned(each) for each in _left_out(history)]
+    return [_describe_planned_fault(each) for each in _left_out(history)]
 
 
 def _left_out(history: History) -> list[Op]:
     return [e for e in history.harness_events if e.process == NEMESIS and e.f == LEFT_OUT]
 
 
-def _planned(left_out: Op) -> dict[str, Any]:
+def _describe_planned_fault(left_out: Op) -> dict[str, Any]:
     return {"fault": left_out.value.get("fault"), "at_seconds": (left_out.value.get("at_ns") or 0) / 1e9}
 
 
@@ -173,7 +182,7 @@ def faults_without_effect(history: History) -> dict[int, str]:
         if not op.invoke.meta.get("heal")
         and (
             why := _why_no_effect(op, evidence(op), after.get(op.index), is_written=is_written)
-            or _bypassed(history, position)
+            or _explain_bypass(history, position)
             or _without_clients(history, position)
             or _too_late(history, op)
         )
@@ -199,7 +208,7 @@ def _too_late(history: History, fault: Operation) -> str:
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.world == "sim" or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
-    begun = struck(history, fault) or (fault.index, fault.invoke.time)
+    begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     later = (history.events[index] for index in range(begun[0], end))
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):
         return ""
@@ -236,7 +245,7 @@ def seen_after(fault: Operation) -> dict[str, Any]:
     return cast("dict[str, Any]", seen) if isinstance(seen, dict) else {}
 
 
-def struck(history: History, fault: Operation) -> tuple[int, int] | None:
+def find_strike(history: History, fault: Operation) -> tuple[int, int] | None:
     """Returns the index of the event and the time (in nanoseconds) at which a fault or heal took effect. Returns None
     if the injection or heal never finished.
 
@@ -312,7 +321,7 @@ def _packets(history: History, position: int) -> int | None:
     return evidence(end).get("fired") if end else None
 
 
-def _bypassed(history: History, position: int) -> str:
+def _explain_bypass(history: History, position: int) -> str:
     """Says that a fault on links hit no packet, although the nodes ran and had the time to send some."""
     if _packets(history, position) != 0:
         return ""
@@ -347,7 +356,11 @@ class _Look(NamedTuple):
 
 
 def _looks(history: History) -> list[_Look]:
-    return [_Look(op, state) for op in history.observed("cluster-state") if (state := read_state(op.value))]
+    return [
+        _Look(op, state)
+        for op in history.select_observations("cluster-state")
+        if (state := read_state(op.value))
+    ]
 
 
 def _looks_between(history: History, first: int, last: int) -> list[_Look]:
@@ -493,7 +506,7 @@ def _seen_before(fault: Operation) -> dict[str, Any]:
 # Heals
 
 
-def _healed(history: History, family: str) -> Proof:
+def _prove_heals(history: History, family: str) -> Proof:
     """Proves that the last fault of each kind, and on each node, has ended."""
     name = f"heal:{family}"
     last: dict[tuple[str, str], int] = {}
@@ -514,22 +527,26 @@ def _healed(history: History, family: str) -> Proof:
         if not heals and "safety" in history.phases and "heal" not in history.phases:
             continue  # a quick replay ends with its clients, so it has no recovery that the fault could spoil
         if not heals:
-            return unmet(name, f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed")
+            return mark_unmet(
+                name, f"the {name_of(fault)} at {fault.invoke.time / 1e9:.0f} s was never healed"
+            )
         # A second `restore-links` measures nothing, because no impairment is left that it could compare with.
         problems = [
             _remains(history, fault, heal, node) for heal in heals[: 1 if f == "restore-links" else None]
         ]
         if all(problems):
-            return unmet(name, problems[-1])
+            return mark_unmet(name, problems[-1])
     kinds = [SHOWN[f] for f in dict.fromkeys(f for f, _ in last)]
     if kinds == [SHOWN["end-custom"]] and not any(map(_seen_before, heals_of(history, family))):
-        return met(name, UNOBSERVED)
-    return met(name, "; ".join(kinds) or "no fault of this family needed a heal")
+        return mark_met(name, UNOBSERVED)
+    return mark_met(name, "; ".join(kinds) or "no fault of this family needed a heal")
 
 
-def unhealed(history: History) -> list[str]:
+def find_unhealed_families(history: History) -> list[str]:
     """Returns the families whose faults may still be active at the end of the run."""
-    return [each for each in history.header.families if each != BACKUP and not _healed(history, each).is_met]
+    return [
+        each for each in history.header.families if each != BACKUP and not _prove_heals(history, each).is_met
+    ]
 
 
 def heals_of(history: History, family: str) -> list[Operation]:
@@ -578,7 +595,7 @@ def _remains(history: History, fault: Operation, heal: Operation, node: str) -> 
             return f"resume had no visible effect: {node} is still paused" if paused else ""
         case "reset-clocks" if any(not state.clocks for state in later):
             return ""
-        case "settle-ring" if guaranteed(history, "convergence").get("one_ring"):
+        case "settle-ring" if get_guarantee_options(history, "convergence").get("one_ring"):
             return ""  # the store has guaranteed to settle its ring, so `convergence` judges this
         case "settle-ring":
             why = seen.get("refused") or seen.get("failed") or "no reason is known"

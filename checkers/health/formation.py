@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.verdict import Proof, Verdict, conclude, met, unmet
+from sunder.checkers.verdict import Proof, Verdict, conclude, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
 ONLY_OPEN = "so it is only known that all nodes accepted connections"
@@ -107,7 +107,7 @@ class Formation:
 
 
 def _standbys(history: History) -> str:
-    for op in history.observed(Formation.name)[-1:]:
+    for op in history.select_observations(Formation.name)[-1:]:
         with suppress(msgspec.ValidationError):
             if nodes := ", ".join(msgspec.convert(op.value, Formed).standbys):
                 return f"the data of {nodes}, which served no reads"
@@ -116,7 +116,7 @@ def _standbys(history: History) -> str:
 
 def serving(history: History) -> tuple[str, ...]:
     """Returns all nodes if each of them served reads before the first fault. Otherwise, returns none."""
-    for op in history.observed(Formation.name)[:1]:
+    for op in history.select_observations(Formation.name)[:1]:
         with suppress(msgspec.ValidationError):
             if {*msgspec.convert(op.value, Formed).saw} == {*history.header.nodes}:
                 return history.header.nodes
@@ -126,39 +126,39 @@ def serving(history: History) -> tuple[str, ...]:
 def _proof(history: History) -> Proof:
     name = Formation.name
     if len(history.header.nodes) == 1:
-        return met(name, "the database has only one node")
+        return mark_met(name, "the database has only one node")
     try:
-        [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.observed(name)]
+        [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.select_observations(name)]
     except (ValueError, msgspec.ValidationError):
-        return unmet(name, "the history does not show whether the cluster had formed")
+        return mark_unmet(name, "the history does not show whether the cluster had formed")
     if problem := formed.problem():
-        return unmet(name, problem)
+        return mark_unmet(name, problem)
     if formed.saw and later and (decline := later[-1].decline(formed)):
-        return unmet(
+        return mark_unmet(
             name, f"the cluster did not form again after the faults: {decline}. Read the nodes' logs"
         )
     # A marker proves nothing about queues and other objects that the workload uses beside it.
     linked, alone = _by_workload(history)
     weaker = f"no marker could be written ({formed.unmarked})"
     if alone:
-        return unmet(
+        return mark_unmet(
             name,
             f"the cluster never formed: {', '.join(alone)} never returned data that came through another node. "
             "Check how the nodes find each other",
         )
     if len(formed.saw) == 1 and not _shows_standbys(history, formed, later):
-        return unmet(
+        return mark_unmet(
             name,
             f"only {formed.writer} ever served clients, so nothing shows that {', '.join(formed.standbys)} joined it. "
             "Let `leader` return the name of the leader on every node, or inject a fault that makes another node take over",
         )
     if formed.unanswered and not linked:
-        return unmet(name, f"no node accepted a write before the first fault ({formed.unmarked})")
+        return mark_unmet(name, f"no node accepted a write before the first fault ({formed.unmarked})")
     if formed.saw:
-        return met(name, formed.summary() + "; this held again at the end" * bool(later))
+        return mark_met(name, formed.summary() + "; this held again at the end" * bool(later))
     if linked:
-        return met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
-    return met(name, f"{weaker}, {ONLY_OPEN}")
+        return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
+    return mark_met(name, f"{weaker}, {ONLY_OPEN}")
 
 
 def _shows_standbys(history: History, formed: Formed, later: list[Formed]) -> bool:

@@ -18,8 +18,8 @@ from sunder.checkers.verdict import (
     Verdict,
     anomaly,
     conclude,
-    met,
-    unmet,
+    mark_met,
+    mark_unmet,
 )
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match, Processes
 from sunder.history.history import NEVER, History, Operation
@@ -56,9 +56,9 @@ class Scan(NamedTuple):
     """Says for each `sometimes` and `reachable` of the Antithesis SDK whether it happened."""
 
 
-def scanned(history: History) -> Scan:
+def read_scan(history: History) -> Scan:
     """Returns what was found in the logs. Raises Undecidable if the history does not say."""
-    for look in history.observed("logs")[-1:]:
+    for look in history.select_observations("logs")[-1:]:
         try:
             return Scan(
                 look,
@@ -88,7 +88,7 @@ class Logs:
     rank = get_args(Alarm)
 
     def check(self, history: History) -> Verdict:
-        scan = scanned(history)
+        scan = read_scan(history)
         counts = LogCounts(nodes=len(scan.matches), left_out=sum(scan.left_out.values()))
         found: list[Anomaly] = []
         proofs: list[Proof] = []
@@ -106,7 +106,7 @@ class Logs:
         if scan.sometimes:
             evidence["never"] = [name for name, happened in scan.sometimes.items() if not happened]
             evidence["happened"] = [name for name, happened in scan.sometimes.items() if happened]
-        remarks.append(_handled(scan))
+        remarks.append(_describe_handled_exceptions(scan))
         return conclude(
             history, self, found, counts=counts, evidence=evidence, proofs=proofs, not_judged=remarks
         )
@@ -148,7 +148,7 @@ def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool
 
 
 def _exited_early(history: History, node: str) -> bool:
-    for look in history.observed("processes")[-1:]:
+    for look in history.select_observations("processes")[-1:]:
         try:
             exits = msgspec.convert(look.value, Processes).exits
         except msgspec.ValidationError:  # the checker `crashes` reports this
@@ -172,15 +172,19 @@ def _had_disk_fault(history: History, node: str, alarm: Match) -> bool:
 def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if node in scan.unread:
-        return unmet(name, f"the log of {node} could not be read: {scan.unread[node]}")
+        return mark_unmet(name, f"the log of {node} could not be read: {scan.unread[node]}")
     if node not in scan.matches:
-        return unmet(name, f"the log of {node} was not scanned")
+        return mark_unmet(name, f"the log of {node} was not scanned")
     if excepted and scan.left_out.get(node):
-        return unmet(name, f"the log of {node} has too many alarms to tell whether all of them are expected")
-    return met(name, "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted]))
+        return mark_unmet(
+            name, f"the log of {node} has too many alarms to tell whether all of them are expected"
+        )
+    return mark_met(
+        name, "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted])
+    )
 
 
-def _handled(scan: Scan) -> str:
+def _describe_handled_exceptions(scan: Scan) -> str:
     """Describes the exceptions that nodes have logged. Healthy databases log them when a connection is lost."""
     found = [(node, each) for node, said in scan.matches.items() for each in said if each.kind == "exception"]
     if not found:
@@ -195,7 +199,7 @@ def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -
     log = f"{first.file} on {node}" if first.file else f"the log of {node}"
     place = f"line {first.line} of {log}" if first.line else f"the Antithesis SDK on {node}"
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
-    message = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quoted(first)}{more}"
+    message = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quote_alarm(first)}{more}"
     context = [] if first.at_ns is None else last_fault(history, first.at_ns)
     found = anomaly(first.kind, None, message, [(look, place)], context=context, obligation=f"log:{node}")
     return with_trace(found, first)
@@ -210,7 +214,7 @@ def when(at_ns: int | None) -> str:
     return "" if at_ns is None else " before the run" if at_ns < 0 else f" at {at_ns / 1e9:.3f} s"
 
 
-def quoted(alarm: Match) -> str:
+def quote_alarm(alarm: Match) -> str:
     return f"{alarm.text} ({alarm.where})" if alarm.where else alarm.text
 
 

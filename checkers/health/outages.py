@@ -16,8 +16,8 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.health.faults import description, faults_without_effect, name_of, struck
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, guaranteed
+from sunder.checkers.health.faults import description, faults_without_effect, find_strike, name_of
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
 
 OUTAGE_NS_MIN = 100_000_000
@@ -102,7 +102,7 @@ class Outages:
     name = "outages"
 
     def check(self, history: History) -> Verdict:
-        allowed: float | None = guaranteed(history, self.name).get("seconds_max")
+        allowed: float | None = get_guarantee_options(history, self.name).get("seconds_max")
         shortest_ns = OUTAGE_NS_MIN if allowed is None else min(OUTAGE_NS_MIN, int(allowed * 1e9))
         faults = _faults(history)
         operations = [op for op in history.client if op.parent is None and op.complete is not None]
@@ -143,7 +143,7 @@ class Outages:
         evidence = {
             "down_seconds": families,
             "p99_ms_before": p99_ms_before,
-            **capped("faults", msgspec.to_builtins(costs)),
+            **cap_list("faults", msgspec.to_builtins(costs)),
         }
         anomalies = [
             _too_long(fault, outage, allowed)
@@ -155,7 +155,7 @@ class Outages:
         ]
         undecided = "" if faults else "no fault took effect, so there was nothing to measure"
         if faults and allowed is not None and history.header.world != "sim":
-            undecided = _unmeasured(history, operations, faults, allowed)
+            undecided = _explain_unmeasured_outage(history, operations, faults, allowed)
         judged = allowed is not None and bool(history.header.families)
         return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged)
 
@@ -170,7 +170,7 @@ def _faults(history: History) -> list[Fault]:
         and op.parent is None
         and not op.invoke.meta.get("heal")
         and op.index not in without_effect
-        and (begun := struck(history, op)) is not None
+        and (begun := find_strike(history, op)) is not None
     ]
     return sorted(found, key=lambda fault: fault.at_ns)
 
@@ -209,7 +209,7 @@ def _kind(op: Operation) -> str:
     return "txn that writes" if len(steps) == 1 else "txn with several steps that writes"
 
 
-def _unmeasured(
+def _explain_unmeasured_outage(
     history: History, operations: Sequence[Operation], faults: Sequence[Fault], allowed: float
 ) -> str:
     """Says that the clients stopped during an outage, or right after a fault, and were served only after the limit."""

@@ -7,7 +7,7 @@ node how many were intact, and which were not.
 import msgspec
 
 from sunder.checkers.health.formation import serving
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, met, unmet
+from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
 
@@ -33,7 +33,9 @@ class Preload:
 
     def check(self, history: History) -> Verdict:
         try:
-            reads = [(op, msgspec.convert(op.value, ReadBack)) for op in history.observed(self.name)]
+            reads = [
+                (op, msgspec.convert(op.value, ReadBack)) for op in history.select_observations(self.name)
+            ]
         except msgspec.ValidationError as problem:
             return conclude(
                 history, self, undecided=f"the reads of the preloaded data are malformed: {problem}"
@@ -54,11 +56,13 @@ class Preload:
         if partial:
             op, read = partial[0]
             why = f"{read.unread} of {read.asked} preloaded values could not be read through {op.node}: {read.error}"
-            proof = unmet(self.name, why)
+            proof = mark_unmet(self.name, why)
         elif complete:
-            proof = met(self.name, f"{reads[0][1].asked} values were read back through {', '.join(complete)}")
+            proof = mark_met(
+                self.name, f"{reads[0][1].asked} values were read back through {', '.join(complete)}"
+            )
         else:
-            proof = unmet(self.name, "the preloaded data was never read back")
+            proof = mark_unmet(self.name, "the preloaded data was never read back")
         return conclude(history, self, found, proofs=[proof])
 
 

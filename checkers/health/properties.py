@@ -19,8 +19,8 @@ from sunder.checkers.verdict import (
     anomaly,
     conclude,
     how_often,
-    met,
-    unmet,
+    mark_met,
+    mark_unmet,
 )
 from sunder.history.history import NEVER, History, Operation
 
@@ -51,7 +51,7 @@ class Properties:
     def check(self, history: History) -> Verdict:
         guaranteed = guarantee_of(history, self.name, PropertiesGuarantee)
         answers: dict[str, list[Operation]] = {}
-        for op in history.observed("property"):
+        for op in history.select_observations("property"):
             answers.setdefault(str(op.key), []).append(op)
         restored = restores(history)
         found: list[Anomaly] = []
@@ -60,7 +60,7 @@ class Properties:
         emptied = [(op.index, _end_of_loss(history, op)) for op in history.nemesis if op.f in LOSES_DATA]
         for name, message in guaranteed.grows.items():
             own = answers.get(name, [])
-            undone = [(each.begin, _settled(each, own) + 1) for each in restored]
+            undone = [(each.begin, _find_settling_event(each, own) + 1) for each in restored]
             found += _steps_back(name, message, own, [*emptied, *undone])
         for name, message in (guaranteed.always | guaranteed.grows).items():
             found += _violations(name, message, answers.get(name, []), restored)
@@ -84,7 +84,10 @@ class Properties:
 
 def _calls(history: History) -> list[tuple[Operation, dict[str, Calls]]]:
     try:
-        return [(op, msgspec.convert(op.value, dict[str, Calls])) for op in history.observed("evaluations")]
+        return [
+            (op, msgspec.convert(op.value, dict[str, Calls]))
+            for op in history.select_observations("evaluations")
+        ]
     except msgspec.ValidationError as problem:
         raise Undecidable(f"the evaluations of the properties are malformed: {problem}") from None
 
@@ -100,30 +103,32 @@ def _proof(
     own = [(op.node, each[name]) for op, each in calls if name in each]
     if not answers:
         errors = [each.error for _, each in own if each.error]
-        return unmet(obligation, f"no node ever answered {name}" + (f": {errors[0]}" if errors else ""))
+        return mark_unmet(obligation, f"no node ever answered {name}" + (f": {errors[0]}" if errors else ""))
     if all(op.value == {} for op in answers):
-        return unmet(obligation, f"`{name}` never returned a fact, so there was nothing to compare")
+        return mark_unmet(obligation, f"`{name}` never returned a fact, so there was nothing to compare")
     if not calls:
-        return met(obligation, f"{len(answers):,} different answers were recorded")
-    if problem := stopped(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
-        return unmet(obligation, problem)
+        return mark_met(obligation, f"{len(answers):,} different answers were recorded")
+    if problem := explain_stop(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
+        return mark_unmet(obligation, problem)
     for node, each in own:
         for time_ns, error in each.slips:
             if not _is_disturbed(history, time_ns):
-                return unmet(
+                return mark_unmet(
                     obligation,
                     f"`{name}` raised {error} on {node} at {time_ns / 1e9:.0f} s, although no fault was active. {ADVICE}",
                 )
     errors = sum(each.errors for _, each in own)
     failed = f"; {errors:,} more calls got no answer" if errors else ""
     nodes = ", ".join(str(node) for node, each in own if each.answers)
-    return met(obligation, f"evaluated {how_often(sum(each.answers for _, each in own))} on {nodes}{failed}")
+    return mark_met(
+        obligation, f"evaluated {how_often(sum(each.answers for _, each in own))} on {nodes}{failed}"
+    )
 
 
 ADVICE = "Use `assert` if this breaks the property, or add the exception to `definite` if the node may refuse"
 
 
-def stopped(name: str, healthy: Mapping[str, Mapping[str, Calls]]) -> str:
+def explain_stop(name: str, healthy: Mapping[str, Mapping[str, Calls]]) -> str:
     """Says why a property is no longer evaluated on these healthy nodes. Returns "" if it still is."""
     own = {node: calls.get(name, Calls()) for node, calls in healthy.items()}
     for node, each in own.items():
@@ -165,7 +170,7 @@ def _end_of_loss(history: History, fault: Operation) -> int:
     return next((op.end for op in later if evidence(op).get("verified")), NEVER)
 
 
-def _settled(restore: Restored, answers: Sequence[Operation]) -> int:
+def _find_settling_event(restore: Restored, answers: Sequence[Operation]) -> int:
     """Returns the event after which no answer can stem from the time before the end of a restore.
 
     A node may have answered before the restore ended, although the answer was recorded later.
@@ -186,11 +191,11 @@ def _violations(
     last = {op.node: op for op in answers}
     for op in answers:
         if "violated" in op.meta and not any(
-            each.begin < op.index <= _settled(each, answers)
+            each.begin < op.index <= _find_settling_event(each, answers)
             and (op is not last[op.node] or each.end == NEVER)
             for each in restored
         ):
-            yield _violated(name, message, op)
+            yield _describe_violation(name, message, op)
 
 
 def _contradictions(
@@ -204,7 +209,7 @@ def _contradictions(
     for op in answers:
         while waiting and op.index > waiting[0].begin:
             restore = waiting.pop(0)
-            settled = _settled(restore, answers)
+            settled = _find_settling_event(restore, answers)
             for position in [
                 each for each, (other, _) in first.items() if other.index > restore.backup_begin
             ]:
@@ -237,7 +242,7 @@ def _without(fact: dict[str, Any], same: set[str]) -> dict[str, Any]:
     return {key: value for key, value in fact.items() if key not in same}
 
 
-def _violated(name: str, message: str, op: Operation) -> Anomaly:
+def _describe_violation(name: str, message: str, op: Operation) -> Anomaly:
     reason = f": {op.meta['violated']}" if op.meta["violated"] else ""
     step = (op, f"{op.node} showed that this does not hold{reason}")
     said = f"Broken guarantee on {op.node}: {message}{reason}"

@@ -14,7 +14,14 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.checkers.health.faults import BACKUP, evidence, family_of, heals_of, seen_after, unhealed
+from sunder.checkers.health.faults import (
+    BACKUP,
+    evidence,
+    family_of,
+    find_unhealed_families,
+    heals_of,
+    seen_after,
+)
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -23,10 +30,10 @@ from sunder.checkers.verdict import (
     anomaly,
     conclude,
     how_often,
-    met,
-    unmet,
+    mark_met,
+    mark_unmet,
 )
-from sunder.history.history import NEVER, History, Operation, matched
+from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import NEMESIS, PROBE, Op
 
 MISTAKES = (
@@ -72,7 +79,9 @@ class Restore:
 
     def check(self, history: History) -> Verdict:
         try:
-            markers = [(op, msgspec.convert(op.value, Marked)) for op in history.observed("restored")]
+            markers = [
+                (op, msgspec.convert(op.value, Marked)) for op in history.select_observations("restored")
+            ]
         except msgspec.ValidationError as problem:
             raise Undecidable(f"the markers of the restores are malformed: {problem}") from None
         done = restores(history)
@@ -96,7 +105,11 @@ def _error(attempt: Operation) -> str:
 def _failure(history: History, attempts: list[Operation]) -> Iterator[Anomaly]:
     """Yields an anomaly if a restore failed repeatedly, even after all other faults had ended."""
     calm = [op for op in attempts if op.index > history.phases.get("heal", NEVER) and op.type == "ok"]
-    if len(calm) > 1 and not unhealed(history) and not any(each in _error(calm[-1]) for each in MISTAKES):
+    if (
+        len(calm) > 1
+        and not find_unhealed_families(history)
+        and not any(each in _error(calm[-1]) for each in MISTAKES)
+    ):
         message = (
             f"Backup cannot be restored: `restore` failed {how_often(len(attempts))}, even after all other faults had "
             f"ended, at last {_error(calm[-1])}"
@@ -120,31 +133,31 @@ def _proof(history: History, done: list[Restored], failed: list[Operation], mark
     backups = [op for op in history.nemesis if family_of(op) == BACKUP and not op.invoke.meta.get("heal")]
     missed = [op for op in backups if evidence(op).get("verified") is not True]
     if failed:
-        return unmet(name, f"the restore did not succeed: {_error(failed[-1])}")
+        return mark_unmet(name, f"the restore did not succeed: {_error(failed[-1])}")
     if missed and (missed == backups or history.header.config.get("faults")):
         why = seen_after(missed[0]).get("problem") or (missed[0].complete and missed[0].complete.error)
-        return unmet(
+        return mark_unmet(
             name, f"no backup was taken at {missed[0].invoke.time / 1e9:.0f} s: {why or 'it never ended'}"
         )
     if not done:
         what = "the backup was never restored" if backups else "no backup was taken"
-        return unmet(name, f"{what}: make the run longer, or the interval between faults shorter")
+        return mark_unmet(name, f"{what}: make the run longer, or the interval between faults shorter")
     for marked in markers:
         if marked.was_changed and (stale := marked.nodes("changed")):
-            return unmet(
+            return mark_unmet(
                 name,
                 f"the restore had no effect: {stale} still returned what was written to {marked.key} after the backup. "
                 "`restore` must replace the data with that of the backup, on all nodes",
             )
         if marked.nodes("empty"):
-            return unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
+            return mark_unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
     if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in markers):
-        return met(name, f"{proved} of {len(done)} restores undid a write that came after the backup")
+        return mark_met(name, f"{proved} of {len(done)} restores undid a write that came after the backup")
     if not markers:
-        return unmet(name, "the history does not show whether the restore had an effect")
+        return mark_unmet(name, "the history does not show whether the restore had an effect")
     if undone := _undone_record(history, done):
-        return met(name, f"no marker could be written, but the restore took back the record {undone}")
-    return unmet(
+        return mark_met(name, f"no marker could be written, but the restore took back the record {undone}")
+    return mark_unmet(
         name,
         "nothing shows that the restore had an effect, because no marker could be written before and after the backup. "
         "The client needs `read(key)` and `write(key, value)`, or other operations that work on any key",
@@ -208,11 +221,11 @@ def timelines(history: History) -> list[History]:
         found.append(History(history.header, events[: each.begin]))
         if each.end == NEVER:  # the last restore failed, and nothing is known about the data
             return found
-        events = _undone(events, (each.backup_begin, each.backup_end), (each.begin, each.end))
+        events = _mark_undone_operations(events, (each.backup_begin, each.backup_end), (each.begin, each.end))
     return [*found, History(history.header, events)]
 
 
-def _undone(events: list[Op], backup: tuple[int, int], restore: tuple[int, int]) -> list[Op]:
+def _mark_undone_operations(events: list[Op], backup: tuple[int, int], restore: tuple[int, int]) -> list[Op]:
     """Marks the clients' operations between a backup and the end of its restore as uncertain.
 
     `backup` and `restore` are the events at which each began and ended. If all values are unique, and no answer after
@@ -221,7 +234,7 @@ def _undone(events: list[Op], backup: tuple[int, int], restore: tuple[int, int])
     """
     between = [
         (event, asked)
-        for event, asked in matched(events)
+        for event, asked in match_events(events)
         if event.type == "ok" and asked is not None and event.process not in (NEMESIS, PROBE)
         if event.index > backup[0] and asked.index < restore[1]
     ]

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.model import written
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.transactions import transaction
 from sunder.checkers.transactions.isolation import Transactions
@@ -52,7 +52,7 @@ def _impossible(history: History) -> Iterator[Anomaly]:
     first: dict[tuple[Any, Any], Operation] = {}
     """The first write of each value."""
     for op in history.select("put", "cas", where=lambda op: op.possible):
-        first.setdefault((op.key, written(op)), op)
+        first.setdefault((op.key, get_written_value(op)), op)
     for op in history.select("get"):
         found = op.value if op.type == "ok" else None
         if found and len(found) > 1:

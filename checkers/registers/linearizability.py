@@ -20,12 +20,12 @@ from sunder.checkers.registers.model import (
     Register,
     RegularRegister,
     access,
+    describe_unordered_calls,
     register,
     stale_read,
-    unexplained,
 )
 from sunder.checkers.search import Result, search, shrink
-from sunder.checkers.verdict import Anomaly, OverBudget, Undecidable, Verdict, conclude, untested
+from sunder.checkers.verdict import Anomaly, OverBudget, Undecidable, Verdict, conclude, explain_untested
 from sunder.history.history import History, Operation
 
 if TYPE_CHECKING:
@@ -43,9 +43,9 @@ class Linearizability:
         guarantee = guarantee_of(history, self.name, RegisterGuarantee)
 
         def judge_with_kernels(history: History) -> Undecided:
-            from sunder.checkers.registers.zones import undecided  # noqa: PLC0415  loads numpy
+            from sunder.checkers.registers.zones import find_undecided_keys  # noqa: PLC0415  loads numpy
 
-            return undecided(history, guarantee)
+            return find_undecided_keys(history, guarantee)
 
         left = None if guarantee.model else history.run_kernels(judge_with_kernels)
         if left is None:
@@ -53,7 +53,7 @@ class Linearizability:
             several = [[op for op in ops if _checkable(op, guarantee)] for ops in objects.values()]
             number, reads = len(objects), sum(map(len, several))
             changed = any(
-                found and _changed(ops, guarantee)
+                found and _has_changed(ops, guarantee)
                 for found, ops in zip(several, objects.values(), strict=True)
             )
         else:
@@ -68,7 +68,11 @@ class Linearizability:
             found, undecided, _ = _judge_all(objects, guarantee)
         if guarantee.versions and not found:
             found += versions.wrong_versions(history, exact=guarantee.versions == "exact")
-        if not undecided and guarantee.unread == "unknown" and (why := untested(read=reads, changed=changed)):
+        if (
+            not undecided
+            and guarantee.unread == "unknown"
+            and (why := explain_untested(read=reads, changed=changed))
+        ):
             undecided.append(why)
         return conclude(history, self, found, undecided, evidence={"objects": number, "reads": reads})
 
@@ -107,7 +111,7 @@ def _checkable(op: Operation, guarantee: RegisterGuarantee) -> bool:
     return op.type != "info" and not access(op, guarantee).writes_only
 
 
-def _changed(ops: list[Operation], guarantee: RegisterGuarantee) -> bool:
+def _has_changed(ops: list[Operation], guarantee: RegisterGuarantee) -> bool:
     """Whether any write succeeded, or any operation found a state other than the initial one.
 
     Also true if no operation can change the state of the user's model.
@@ -159,6 +163,6 @@ def _judge_register(
         found.append(
             (last and stale_read(of, last, regular=True))
             or stale_read(of, impossible, regular=regular)
-            or unexplained(of, shrink(of, impossible, judge), impossible, regular=regular)
+            or describe_unordered_calls(of, shrink(of, impossible, judge), impossible, regular=regular)
         )
     return result

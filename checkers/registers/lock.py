@@ -27,14 +27,14 @@ class Lock:
         lease = guarantee_of(history, self.name, LockGuarantee).lease
         locks = history.by_key("acquire", "release")
         found: list[Anomaly] = []
-        nested = {key: _nested(ops) for key, ops in locks.items()}
+        nested = {key: _find_nested_acquires(ops) for key, ops in locks.items()}
         if any(reentrant for _, reentrant in nested.values()):
             locks = {key: [op for op in ops if op.index not in nested[key][0]] for key, ops in locks.items()}
         for key, ops in locks.items():
             found += (stale := _tokens(key, ops))
             if not lease:
                 found += _holders(key, ops, ordered=not stale)
-        acquired = [_acquired(ops, with_token=lease) for ops in locks.values()]
+        acquired = [_select_fenced_acquires(ops, with_token=lease) for ops in locks.values()]
         tested = any(len(several) > 1 for several in acquired)
         how = " with a fencing token" if lease else ""
         evidence = {"locks": len(locks), "acquired": sum(map(len, acquired))}
@@ -42,7 +42,7 @@ class Lock:
         return conclude(history, self, found, undecided, evidence=evidence)
 
 
-def _nested(ops: list[Operation]) -> tuple[set[int], bool]:
+def _find_nested_acquires(ops: list[Operation]) -> tuple[set[int], bool]:
     """Finds acquires by clients that already held the lock, and the matching releases.
 
     Also returns whether such a client released the lock as often as it had acquired it, because this shows that the
@@ -62,7 +62,7 @@ def _nested(ops: list[Operation]) -> tuple[set[int], bool]:
     return nested, reentrant
 
 
-def _acquired(ops: list[Operation], *, with_token: bool) -> list[Operation]:
+def _select_fenced_acquires(ops: list[Operation], *, with_token: bool) -> list[Operation]:
     acquires = [op for op in ops if op.f == "acquire" and op.type == "ok"]
     return [op for op in acquires if type(op.value) is int] if with_token else acquires
 
@@ -72,7 +72,7 @@ def _moments(ops: list[Operation], *, ordered: bool) -> list[tuple[int, int, int
 
     If the tokens are `ordered`, an acquire took effect before all acquires with a higher token.
     """
-    fenced = sorted(_acquired(ops, with_token=True), key=lambda op: op.value) if ordered else []
+    fenced = sorted(_select_fenced_acquires(ops, with_token=True), key=lambda op: op.value) if ordered else []
     begins = list(accumulate((op.index for op in fenced), max))
     ends = list(accumulate((op.end for op in reversed(fenced)), min))[::-1]
     spans = {op.index: (op.index, op.end, 0) for op in ops}
@@ -111,16 +111,16 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
             took_effect.add(op.index)
             if op.f == "release":
                 if holder is None and next_running("acquire") is None:
-                    message = f"client {op.process} released {_named(key)}, although nobody held it"
+                    message = f"client {op.process} released {_name_lock(key)}, although nobody held it"
                     found.append(anomaly("not-held", key, message, [(op, "released the lock")]))
                 holder = None
                 continue
             if holder is not None and next_running("release") is None:
                 message = (
-                    f"clients {holder.process} and {op.process} held {_named(key)} at the same time: "
+                    f"clients {holder.process} and {op.process} held {_name_lock(key)} at the same time: "
                     f"client {op.process} acquired it before client {holder.process} released it"
                     if op.process != holder.process
-                    else f"client {op.process} acquired {_named(key)} twice without releasing it in between"
+                    else f"client {op.process} acquired {_name_lock(key)} twice without releasing it in between"
                 )
                 steps = [
                     (holder, "acquired the lock, and had not released it yet"),
@@ -134,7 +134,7 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
 def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
     """Finds fencing tokens that are not greater than those of earlier holders."""
     found: list[Anomaly] = []
-    acquires = _acquired(ops, with_token=True)
+    acquires = _select_fenced_acquires(ops, with_token=True)
     ended = sorted(acquires, key=lambda op: op.end)
     highest: Operation | None = None
     done = 0
@@ -145,10 +145,10 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
                 highest = ended[done]
             done += 1
         if highest is not None and op.value <= highest.value:
-            message = f"the fencing token of {_named(key)} did not increase: it was {highest.value}, and then {op.value}"
+            message = f"the fencing token of {_name_lock(key)} did not increase: it was {highest.value}, and then {op.value}"
             steps = [(highest, f"got token {highest.value}"), (op, f"got token {op.value} later")]
         elif (other := given.setdefault(op.value, op)) is not op:
-            message = f"two clients got the same fencing token {op.value} for {_named(key)}"
+            message = f"two clients got the same fencing token {op.value} for {_name_lock(key)}"
             steps = [(other, f"got token {op.value}"), (op, f"got token {op.value} too")]
         else:
             continue
@@ -156,5 +156,5 @@ def _tokens(key: Any, ops: list[Operation]) -> list[Anomaly]:
     return found
 
 
-def _named(key: Any) -> str:
+def _name_lock(key: Any) -> str:
     return "the lock" if key is None else f"lock {key}"

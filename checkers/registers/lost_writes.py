@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.observations import STAGES, Stage, homes, silent_hint_holders, stage
-from sunder.checkers.registers.model import written
+from sunder.checkers.observations import STAGES, Stage, find_home_replicas, silent_hint_holders, stage
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
     Overwrites,
@@ -27,7 +27,7 @@ from sunder.checkers.registers.overwrites import (
     registers_of,
     write_text,
 )
-from sunder.checkers.registers.overwrites import found as value_found
+from sunder.checkers.registers.overwrites import get_found_value as value_found
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
 from sunder.checkers.verdict import (
     Anomaly,
@@ -35,7 +35,7 @@ from sunder.checkers.verdict import (
     Step,
     Verdict,
     anomaly,
-    capped,
+    cap_list,
     conclude,
     impossible_value,
     value_text,
@@ -81,9 +81,9 @@ class LostWrites:
         missing: list[Any] = []
         undecided: list[str] = []
         for graph in _all_graphs(history, state):
-            counts.acknowledged += sum(1 for _ in graph.acknowledged())
+            counts.acknowledged += sum(1 for _ in graph.list_acknowledged_puts())
             _find_impossible_values(graph, state, found)
-            lost = _lost(graph, state, expiry)
+            lost = _find_lost_puts(graph, state, expiry)
             if mode != "causal":
                 lost = _lost_to_older(graph, state, expiry, lost)
                 counts.clobbered_in_order += len(lost)
@@ -98,7 +98,7 @@ class LostWrites:
             )
         if not (undecided or counts.acknowledged):
             undecided.append("no put was acknowledged, so none could be lost")
-        return conclude(history, self, found, undecided, counts=counts, evidence=capped("lost", missing))
+        return conclude(history, self, found, undecided, counts=counts, evidence=cap_list("lost", missing))
 
     def _check_registers(self, history: History) -> Verdict:
         state, counts, found = _FinalState(history), RegisterLossCounts(), Findings(self.rank)
@@ -110,14 +110,14 @@ class LostWrites:
             found.include(register.impossible_values())
             finals = [read for read in register.finals if read.type == "ok"]
             counts.keys_judged += bool(finals and register.acknowledged)
-            lost = [*register.lost([*{*map(value_found, finals)}], NEVER)]
+            lost = [*register.find_lost_writes([*{*map(value_found, finals)}], NEVER)]
             if unordered:
                 counts.clobbered_in_order += len(lost)
             elif (lost or (register.acknowledged and not finals)) and (doubt := state.doubt(key, finals)):
                 undecided.append(f"key {key}: {doubt}")
             elif lost:
                 counts.lost_total += len(lost)
-                missing += [written(write) for write in lost if write.f != "delete"]
+                missing += [get_written_value(write) for write in lost if write.f != "delete"]
                 kind = "vanished" if value_found(finals[-1]) is None else "rolled-back"
                 found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals)
         if not (undecided or counts.acknowledged):
@@ -129,7 +129,7 @@ class LostWrites:
             found,
             undecided,
             counts=counts,
-            evidence=capped("lost", missing),
+            evidence=cap_list("lost", missing),
             not_judged=[allowed] if counts.clobbered_in_order else [],
         )
 
@@ -148,10 +148,12 @@ def _explain_overwritten(
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),
         (final, f"final state: {value_text(left)}"),
-        *(register.outdated(left, NEVER, write) or ()),
+        *(register.prove_outdated(left, NEVER, write) or ()),
     ]
     saw = [read for read in register.reads if register.only_source(read) is write]
-    context: list[Step] = [(read, f"the last read that returned {written(write)}") for read in saw[-1:]]
+    context: list[Step] = [
+        (read, f"the last read that returned {get_written_value(write)}") for read in saw[-1:]
+    ]
     return anomaly(kind, register.key, message, steps, context=context)
 
 
@@ -160,9 +162,11 @@ def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
     whether an acknowledged write is missing. The harness uses it to wait for writes that are only late."""
     if history.once(is_plain):
         registers = history.once(registers_of)
-        return lambda key, ids: key in registers and any(registers[key].lost([*ids] or [None], NEVER))
+        return lambda key, ids: (
+            key in registers and any(registers[key].find_lost_writes([*ids] or [None], NEVER))
+        )
     graphs = version_graphs(history)
-    return lambda key, ids: key in graphs and bool(_uncovered(graphs[key], set(ids), set()))
+    return lambda key, ids: key in graphs and bool(_find_uncovered_puts(graphs[key], set(ids), set()))
 
 
 def _all_graphs(history: History, state: _FinalState) -> Iterable[Graph]:
@@ -182,7 +186,7 @@ class _FinalState:
         self.stages = [stage(history, name) for name in STAGES]
         # The last stage in which any node was observed.
         self.last = next((s for s in reversed(self.stages) if s.replicas or s.hints), Stage({}, {}))
-        self.homes = homes(history)
+        self.homes = find_home_replicas(history)
         hints = {node: look for seen in self.stages for node, look in seen.hints.items()}
         self.pending = {key for look in hints.values() for _, key, _ in look.value}
         self.unseen = silent_hint_holders(history)
@@ -240,7 +244,7 @@ def _final_nodes(history: History) -> set[str]:
     """
     served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
     asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
-    absent: list[Any] = [look.value for look in history.observed("absent")]
+    absent: list[Any] = [look.value for look in history.select_observations("absent")]
     return {
         node
         for node in served
@@ -261,15 +265,15 @@ def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -
                 found.add(kind, [o.index for o in (op, put) if o], impossible_value, op, graph.key, id, put)
 
 
-def _lost(graph: Graph, state: _FinalState, expiry: Expiry) -> list[Any]:
+def _find_lost_puts(graph: Graph, state: _FinalState, expiry: Expiry) -> list[Any]:
     """Returns the acknowledged puts that are missing at the end without an explanation."""
-    return _uncovered(graph, state.visible(graph), expiry.expired(graph))
+    return _find_uncovered_puts(graph, state.visible(graph), expiry.find_expired_ids(graph))
 
 
-def _uncovered(graph: Graph, visible: set[Any], expired: set[Any]) -> list[Any]:
+def _find_uncovered_puts(graph: Graph, visible: set[Any], expired: set[Any]) -> list[Any]:
     covered = graph.closure(visible) | expired
     covered |= graph.closure(v for delete in graph.deletes for v in graph.covers(delete))
-    return [id for id, _ in graph.acknowledged() if id not in covered]
+    return [id for id, _ in graph.list_acknowledged_puts() if id not in covered]
 
 
 def _lost_to_older(graph: Graph, state: _FinalState, expiry: Expiry, lost: list[Any]) -> list[Any]:
@@ -277,7 +281,7 @@ def _lost_to_older(graph: Graph, state: _FinalState, expiry: Expiry, lost: list[
 
     With last-write-wins, only these losses are anomalies, because a newer write may overwrite an older one.
     """
-    here = state.visible(graph) | expiry.expired(graph)
+    here = state.visible(graph) | expiry.find_expired_ids(graph)
     winners = [graph.puts[id] for id in here if id in graph.puts] + graph.deletes
     last_end = max((w.end for w in winners), default=-1)
     return [id for id in lost if graph.puts[id].index > last_end]

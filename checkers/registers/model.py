@@ -118,9 +118,9 @@ def register(
             appended.setdefault(str(op.invoke.value), op.index)
         elif op.f in ("put", "delete", "cas"):
             if op.possible:
-                first.setdefault(written(op), op.index)
+                first.setdefault(get_written_value(op), op.index)
             else:
-                failed.setdefault(written(op), op)
+                failed.setdefault(get_written_value(op), op)
     texts = _Texts(first, appended)
     calls: list[Call] = []
     found: dict[str, Anomaly] = {}
@@ -140,7 +140,7 @@ def register(
     return Register(key, calls, guarantee.first(key)), list(found.values())
 
 
-def written(op: Operation) -> Any:
+def get_written_value(op: Operation) -> Any:
     """Returns the value that a put, add or compare-and-set writes. Returns None for all other operations."""
     match op.f:
         case "put" | "add":
@@ -166,7 +166,7 @@ def access(op: Operation, guarantee: RegisterGuarantee) -> Access:
         case "append":
             return Access(appends=str(op.invoke.value or ""))
         case "put" | "delete":
-            return Access(writes=written(op))
+            return Access(writes=get_written_value(op))
         case _:
             return NO_ACCESS
 
@@ -230,7 +230,7 @@ class RegularRegister(Object):
         last, _ = state[-1]
         return [(*state, (value, start)) for value in self._register.step(last, access)]
 
-    def ended(self, possible: set[Configuration], call: Call) -> set[Configuration]:
+    def end_call(self, possible: set[Configuration], call: Call) -> set[Configuration]:
         """Removes all values that are older than the write that has ended, because new reads cannot return them."""
 
         def newer(state: Recent) -> Recent:
@@ -266,7 +266,7 @@ def _effect(op: Operation) -> str:
         case "delete":
             did = "emptied the register"
         case _:
-            did = f"wrote {value_text(written(op))}"
+            did = f"wrote {value_text(get_written_value(op))}"
     return f"perhaps {did}" if op.type == "info" else did
 
 
@@ -287,7 +287,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     others = [
         c
         for c in calls
-        if over < c.start and c.end < read.start and _left(c) not in (found, ANY)
+        if over < c.start and c.end < read.start and _get_value_after(c) not in (found, ANY)
         if not (regular and c.what.reads_only)
     ]
     if not others:
@@ -299,29 +299,33 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     did = "deleted it" if found is None else f"wrote {what} again" if writes else f"wrote {what}"
     is_final = bool(op.invoke.meta.get("final"))
     # If another final read shows the newer value, the write is not lost. Only this node is behind.
-    still_there = any(c.op.invoke.meta.get("final") and c.what.expects == _left(other) for c in calls)
+    still_there = any(
+        c.op.invoke.meta.get("final") and c.what.expects == _get_value_after(other) for c in calls
+    )
     label = "Lost write" if is_final and not still_there else "Stale read"
     first = "final " if is_final else ""
     message = (
         f"{label}: {first}{op.f} of {register.key} (event {op.index}) {verb} {what}, "
         f"although {operation_text(other.op)} had completed and no later operation {did}"
     )
-    held = value_text(other.what.expects if other.what.reads_only else written(other.op))
+    held = value_text(other.what.expects if other.what.reads_only else get_written_value(other.op))
     steps: list[Step] = [
         (op, f"{verb} {what}, although the register had already held {held}"),
         (other.op, f"{_effect(other.op)}, and completed before the {op.f} began"),
     ]
     steps += [(c.op, _effect(c.op)) for c in writes[-1:]]
-    writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _left(other)]
+    writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _get_value_after(other)]
     return anomaly("stale-read", register.key, message, steps, context=writers[:1])
 
 
-def _left(call: Call) -> Any:
+def _get_value_after(call: Call) -> Any:
     """Returns the value that the register held after the call."""
     return call.what.expects if call.what.reads_only else call.what.writes
 
 
-def unexplained(register: Register, calls: Sequence[Call], impossible: Call, *, regular: bool) -> Anomaly:
+def describe_unordered_calls(
+    register: Register, calls: Sequence[Call], impossible: Call, *, regular: bool
+) -> Anomaly:
     """Describes calls that have no valid order."""
     last = impossible.op
     others = [c.op for c in reversed(calls) if c.op is not last]

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
-from sunder.checkers.registers.model import written
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.verdict import (
     Anomaly,
     Step,
@@ -76,7 +76,7 @@ def sessions_of(history: History) -> Callable[[Operation], Any]:
     return lambda op: names[op.index]
 
 
-def found(op: Operation) -> Any:
+def get_found_value(op: Operation) -> Any:
     """Returns the value that a successful get or compare-and-set found in the register."""
     return op.invoke.value[0] if op.f == "cas" else next(iter(op.value or ()), None)
 
@@ -85,7 +85,7 @@ def write_text(write: Operation) -> str:
     """Names a write in a sentence, such as "`put 7` to k1 (event 12)"."""
     if write.f == "delete":
         return f"the delete of {write.key} (event {write.index})"
-    return f"`{write.f} {value_text(written(write))}` to {write.key} (event {write.index})"
+    return f"`{write.f} {value_text(get_written_value(write))}` to {write.key} (event {write.index})"
 
 
 class Overwrites:
@@ -106,9 +106,9 @@ class Overwrites:
         self._failed: dict[Any, Operation] = {}
         for op in ops:
             if op.f in WRITES and op.possible:
-                self._writes.setdefault(written(op), []).append(op)
+                self._writes.setdefault(get_written_value(op), []).append(op)
             elif op.f in WRITES:
-                self._failed.setdefault(written(op), op)
+                self._failed.setdefault(get_written_value(op), op)
         self._knew: dict[int, list[tuple[Operation, Operation]]] = {}
         """For each write: the previous write of its session, and the writes that the session has read since then. Each
         comes with the operation through which the session knew it."""
@@ -131,7 +131,7 @@ class Overwrites:
 
     def only_source(self, read: Operation) -> Operation | None:
         """Returns the write whose value a read found, unless something else can explain the value too."""
-        sources = self.sources(found(read), read.end)
+        sources = self.sources(get_found_value(read), read.end)
         first = next(sources, None)
         return first if next(sources, first) is first else None
 
@@ -139,7 +139,7 @@ class Overwrites:
         """Finds reads that no write explains. Reports each value once."""
         reported = set[Any]()
         for read in self.reads:
-            value = found(read)
+            value = get_found_value(read)
             if value in reported:
                 continue
             if read.f == "get" and len(read.value or ()) > 1:
@@ -151,7 +151,7 @@ class Overwrites:
                 continue
             reported.add(value)
 
-    def outdated(self, value: Any, before: int, write: Operation) -> list[Step] | None:
+    def prove_outdated(self, value: Any, before: int, write: Operation) -> list[Step] | None:
         """Returns the proof that a value which was read before this event is older than `write`, or None if it may be as
         new. If several writes can explain the value, the proof is that for the latest one."""
         proof: list[Step] | None = None
@@ -165,7 +165,9 @@ class Overwrites:
     def _older(self, source: Source, write: Operation) -> list[Step] | None:
         if source is None:
             return []
-        did = "deleted the value" if source.f == "delete" else f"wrote {value_text(written(source))}"
+        did = (
+            "deleted the value" if source.f == "delete" else f"wrote {value_text(get_written_value(source))}"
+        )
         if self._timed and source.end < write.index:
             return [(source, f"{did}, and was acknowledged before the newer write began")]
         if source.index >= write.index:
@@ -179,17 +181,19 @@ class Overwrites:
                     continue
                 path = paths[later.index]
                 if through is not earlier and through is not later:
-                    path += ((through, f"returned {found(through)} before its client wrote the key"),)
+                    path += (
+                        (through, f"returned {get_found_value(through)} before its client wrote the key"),
+                    )
                 if earlier is source:
                     return [(source, did), *path]
                 paths[earlier.index] = (*path, (earlier, "is newer than the values that its client knew"))
                 todo.append(earlier)
         return None
 
-    def lost(self, values: Sequence[Any], before: int) -> Iterator[Operation]:
+    def find_lost_writes(self, values: Sequence[Any], before: int) -> Iterator[Operation]:
         """Yields the acknowledged writes that are newer than all these values, in order."""
         for write in self.acknowledged if values else ():
-            if all(self.outdated(value, before, write) is not None for value in values):
+            if all(self.prove_outdated(value, before, write) is not None for value in values):
                 yield write
 
 

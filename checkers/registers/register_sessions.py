@@ -14,7 +14,13 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers.overwrites import WRITES, found, registers_of, sessions_of, write_text
+from sunder.checkers.registers.overwrites import (
+    WRITES,
+    get_found_value,
+    registers_of,
+    sessions_of,
+    write_text,
+)
 from sunder.checkers.verdict import Anomaly, Findings, Step, anomaly, value_text
 from sunder.history.history import History, Operation
 
@@ -75,11 +81,11 @@ class RegisterSessions:
     def _judge(self, read: Operation) -> None:
         register, session = self._registers[read.key], self._session(read)
         source = register.only_source(read)
-        owed = [each for each in self._owed(read) if each[0] in self._kinds]
+        owed = [each for each in self._find_owed_writes(read) if each[0] in self._kinds]
         self.reads += 1
         self.reads_judged += bool(owed)
         for kind, known, link in owed:
-            proof = register.outdated(found(read), read.end, known.write)
+            proof = register.prove_outdated(get_found_value(read), read.end, known.write)
             if proof is None and kind == "monotonic-reads":
                 proof = self._read_before(read, source, known)
             if proof is not None and (kind, session, known.write.index) not in self._reported:
@@ -90,7 +96,7 @@ class RegisterSessions:
             if writer not in seen or seen[writer].write.index < source.index:
                 seen[writer] = _Known(source, read)
 
-    def _owed(self, read: Operation) -> Iterator[tuple[str, _Known, _Known | None]]:
+    def _find_owed_writes(self, read: Operation) -> Iterator[tuple[str, _Known, _Known | None]]:
         """Yields the writes that a read must show, each with its guarantee. If another session knew the write, also
         yields the later write of that session, which the reader has seen."""
         session = self._session(read)
@@ -111,7 +117,10 @@ class RegisterSessions:
         same = next((known for known in earlier if known.write is source), None)
         if same is None or other.write is source:
             return None
-        return [(same.through, f"returned {found(read)} first"), (same.write, f"wrote {found(read)} once")]
+        return [
+            (same.through, f"returned {get_found_value(read)} first"),
+            (same.write, f"wrote {get_found_value(read)} once"),
+        ]
 
 
 def _before(known: list[_Known], op: Operation, most: int) -> list[_Known]:
@@ -121,7 +130,7 @@ def _before(known: list[_Known], op: Operation, most: int) -> list[_Known]:
 
 
 def _explain(kind: str, read: Operation, known: _Known, link: _Known | None, proof: list[Step]) -> Anomaly:
-    value, missed = value_text(found(read)), write_text(known.write)
+    value, missed = value_text(get_found_value(read)), write_text(known.write)
     did = "made" if known.through is known.write else "read"
     message = (
         f"{LABELS[kind]}: {read.f} of {read.key} by client {read.process} (event {read.index}) returned {value} "
@@ -129,7 +138,7 @@ def _explain(kind: str, read: Operation, known: _Known, link: _Known | None, pro
     )
     steps: list[Step] = [(read, f"returned {value}"), (known.write, "the write that the read misses")]
     if known.through is not known.write:
-        steps.append((known.through, f"returned {value_text(found(known.through))}"))
+        steps.append((known.through, f"returned {value_text(get_found_value(known.through))}"))
     if link is None:
         message += f"the same client had {did} before"
     else:

@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.observations import Stage, homes, keys_with_hints, stage
+from sunder.checkers.observations import Stage, find_home_replicas, keys_with_hints, stage
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, guaranteed
+from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
 
 
@@ -35,12 +35,12 @@ class Resurrection:
         # While a hint is pending, old values are allowed.
         owing = keys_with_hints(history)
         mode = history.once(order_of)
-        after, at_home = _after(history), homes(history)
+        after, at_home = _after(history), find_home_replicas(history)
         counts = ResurrectionCounts()
         found: list[Anomaly] = []
         undecided: list[str] = []
         for graph in version_graphs(history).values():
-            covered = _covered(graph, mode, at_home.get(graph.key, ()))
+            covered = _find_replacing_writes(graph, mode, at_home.get(graph.key, ()))
             counts.covered += len(covered)
             counts.final_reads += graph.final is not None
             if covered and graph.final is None:
@@ -62,11 +62,11 @@ class Resurrection:
 def _after(history: History) -> Stage:
     """Returns what was observed on the nodes after the final reads. The result contains no observations if the system
     does not guarantee that replicas agree by then."""
-    guarantee = guaranteed(history, "convergence").get("after") in ("full-read", "anti-entropy")
+    guarantee = get_guarantee_options(history, "convergence").get("after") in ("full-read", "anti-entropy")
     return stage(history, "read") if guarantee else Stage({}, {})
 
 
-def _covered(graph: Graph, mode: str, at_home: Sequence[str]) -> dict[Any, Operation]:
+def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> dict[Any, Operation]:
     """Returns for each id the acknowledged write that certainly replaced it.
 
     With last-write-wins, only deletes are certain to replace a value. If clocks may also differ (`lww-skewed`), a
@@ -74,7 +74,7 @@ def _covered(graph: Graph, mode: str, at_home: Sequence[str]) -> dict[Any, Opera
     home replica that had already accepted the value.
     """
     if mode == "causal":
-        return graph.covered()
+        return graph.find_replacing_writes()
     found: dict[Any, Operation] = {}
     for delete in sorted((d for d in graph.deletes if d.type == "ok"), key=lambda d: d.end):
         for v in graph.covers(delete):

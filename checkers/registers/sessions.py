@@ -88,16 +88,16 @@ class Sessions:
             plain = RegisterSessions(history, guarantee.kinds, found)
             plain.run()
             counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
-            return conclude(history, self, found, _undecided(counts, most), counts=counts)
+            return conclude(history, self, found, _explain_undecided(counts, most), counts=counts)
         for graph in version_graphs(history).values():
             wrong = Findings(self.rank) if graph.truncated else found
             _Judge(graph, guarantee, most, counts, wrong, history.once(sessions_of)).run()
             if graph.truncated:
                 counts.truncated_anomalies += wrong.kinds.total()
-        return conclude(history, self, found, _undecided(counts, most), counts=counts)
+        return conclude(history, self, found, _explain_undecided(counts, most), counts=counts)
 
 
-def _undecided(counts: SessionCounts, most: Limits) -> str:
+def _explain_undecided(counts: SessionCounts, most: Limits) -> str:
     if not counts.reads_judged:
         return "no read had to show an earlier value, so nothing was tested"
     if counts.cut_short_keys:
@@ -193,7 +193,7 @@ class _Judge:
                 self._counts.cut_short_keys += 1
                 break
 
-    def _known(self, op: Operation) -> list[Any]:
+    def _select_known_ids(self, op: Operation) -> list[Any]:
         """Returns the ids in an answer. Leaves out ids that had not been written yet, because another checker reports
         them.
         """
@@ -205,7 +205,7 @@ class _Judge:
         """Remembers what this operation wrote or returned, because later reads must show it."""
         reach = self._guarantee.reach(op)
         session = self._sessions.setdefault(self._session(op), Frontier(self._covers, self._excused))
-        shown = self._known(op) if op.f != "get" or self._guarantee.blocking else []
+        shown = self._select_known_ids(op) if op.f != "get" or self._guarantee.blocking else []
         if op.f == "put":
             shown.append(op.invoke.value)
         musts = [Owed(id, reach, op) for id in shown]
@@ -242,7 +242,7 @@ class _Judge:
             self._found.add(kind, witness, explain_session, kind, read, source, put, later)
 
     def _read(self, read: Operation, began: list[Owed], reach_max: int) -> None:
-        shown = self._known(read)
+        shown = self._select_known_ids(read)
         shows = self._covers.shown_by(shown)
         guarantee = self._guarantee
         enough = guarantee.n - guarantee.reach(read)
@@ -260,14 +260,14 @@ class _Judge:
             self._report(kind, (read.process, must.id), read, must.source, must.id)
         for id in shown:
             if self._removed.get(id, NEVER) < read.index:
-                self._undone(read, id, enough)
+                self._report_undone_delete(read, id, enough)
         if lacking := [*filter(lacks, began)]:
             if guarantee.regular:
                 for must in lacking:
                     self._report("stale-read", must.id, read, must.source, must.id)
             self._out_of_order(read, shown, lacks)
 
-    def _undone(self, read: Operation, id: Any, enough: int) -> None:
+    def _report_undone_delete(self, read: Operation, id: Any, enough: int) -> None:
         """Reports that the read shows the value `id`, although a delete had removed it before."""
         for delete in self._deletes:
             own = self._session(delete) == self._session(read)

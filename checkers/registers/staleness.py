@@ -81,7 +81,7 @@ def _percentiles(ordered: list[int]) -> dict[str, int]:
 
 def _reads(graph: Graph, has_siblings: bool) -> Iterator[MeasuredRead]:
     """Measures some reads of a key, evenly spaced. Skips reads that began before any write was acknowledged."""
-    puts = sorted((put for _, put in graph.acknowledged()), key=lambda put: put.end)
+    puts = sorted((put for _, put in graph.list_acknowledged_puts()), key=lambda put: put.end)
     missed = (_missed_siblings if has_siblings else _missed_in_register)(graph, puts)
     reads = sorted((reply.op for reply in graph.replies if reply.op.f == "get"), key=lambda op: op.index)
     for read in reads[:: -(-len(reads) // READS_MAX) or 1]:
@@ -108,7 +108,7 @@ def _missed_in_register(graph: Graph, puts: list[Operation]) -> Missed:
     by_start = sorted(puts, key=lambda put: put.index)
     deletes = sorted(delete.index for delete in graph.deletes)
 
-    def missed(read: Operation) -> list[Operation]:
+    def find_missed_writes(read: Operation) -> list[Operation]:
         shown = max((over.get(id, NEVER) for id in read.value), default=-1)
         if not read.value and (before := bisect_left(deletes, read.end)):
             shown = deletes[before - 1]  # this delete may have removed all earlier values
@@ -116,7 +116,7 @@ def _missed_in_register(graph: Graph, puts: list[Operation]) -> Missed:
         last = bisect_left(by_start, read.index, key=lambda put: put.index)
         return [put for put in by_start[first:last] if put.end < read.index]
 
-    return missed
+    return find_missed_writes
 
 
 def _missed_siblings(graph: Graph, puts: list[Operation]) -> Missed:
@@ -125,7 +125,7 @@ def _missed_siblings(graph: Graph, puts: list[Operation]) -> Missed:
     """The acknowledged puts that have not been replaced so far."""
     later = deque(puts)
 
-    def missed(read: Operation) -> list[Operation]:
+    def find_missed_writes(read: Operation) -> list[Operation]:
         while later and later[0].end < read.index:
             put = later.popleft()
             frontier.add([Owed(put.invoke.value, 0, put)], put.end)
@@ -145,4 +145,4 @@ def _missed_siblings(graph: Graph, puts: list[Operation]) -> Missed:
             todo += below
         return found
 
-    return missed
+    return find_missed_writes

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.checkers.verdict import Undecidable, guaranteed
+from sunder.checkers.verdict import Undecidable, get_guarantee_options
 from sunder.history.history import History, Operation
 
 T = TypeVar("T")
@@ -113,9 +113,9 @@ class Graph(msgspec.Struct, kw_only=True):
                     todo += self.contexts.get(id, ())
         return found
 
-    def covered(self) -> dict[Any, Operation]:
+    def find_replacing_writes(self) -> dict[Any, Operation]:
         """Maps each replaced id to the first acknowledged write that replaced it, directly or through other writes."""
-        writes = [op for _, op in self.acknowledged()] + [d for d in self.deletes if d.type == "ok"]
+        writes = [op for _, op in self.list_acknowledged_puts()] + [d for d in self.deletes if d.type == "ok"]
         return self.first_to_replace((w, self.covers(w)) for w in sorted(writes, key=lambda w: w.end))
 
     def removals(self) -> dict[Any, int]:
@@ -128,7 +128,7 @@ class Graph(msgspec.Struct, kw_only=True):
         ]
         return self.first_to_replace(sorted(removals))
 
-    def acknowledged(self) -> Iterator[tuple[Any, Operation]]:
+    def list_acknowledged_puts(self) -> Iterator[tuple[Any, Operation]]:
         for id, put in self.puts.items():
             if put.type == "ok":
                 yield id, put
@@ -173,9 +173,9 @@ class Descent:
 
     def __call__(self, write: Any, ancestor: Any) -> bool:
         """Whether `write` replaced `ancestor`, directly or indirectly."""
-        return write in self._kept and self._replaced(self._kept[write], ancestor)
+        return write in self._kept and self._has_replaced(self._kept[write], ancestor)
 
-    def _replaced(self, kept: tuple[int, int, int], ancestor: Any) -> bool:
+    def _has_replaced(self, kept: tuple[int, int, int], ancestor: Any) -> bool:
         older, first, mask = kept
         number = self._number.get(ancestor, older)
         return number < older and (number < first or not mask >> number - first & 1)
@@ -185,7 +185,7 @@ class Descent:
         it.
         """
         kept = self._after(v for v in ids if v in self._kept)
-        return lambda id: id in ids or self._replaced(kept, id)
+        return lambda id: id in ids or self._has_replaced(kept, id)
 
 
 def context(write: Operation) -> tuple[Any, ...]:
@@ -225,11 +225,11 @@ class Expiry:
         header = history.header
         self.clocks_differ = "clock" in header.families or header.world != "sim"
         """Whether the nodes' clocks may differ."""
-        self.forgets_tombstones = bool(guaranteed(history, "convergence").get("reaps"))
+        self.forgets_tombstones = bool(get_guarantee_options(history, "convergence").get("reaps"))
         """Whether the store may remove tombstones during the run."""
         self._expired: dict[Any, set[Any]] = {}
 
-    def expired(self, graph: Graph) -> set[Any]:
+    def find_expired_ids(self, graph: Graph) -> set[Any]:
         """Returns the ids of all values that may have expired, and of the older values that they had replaced."""
         found = self._expired.get(graph.key)
         if found is None:
@@ -252,7 +252,7 @@ class Expiry:
 
         `held` gives the ids on each node, and whether the node has a tombstone.
         """
-        gone = self.expired(graph) if graph is not None else set[Any]()
+        gone = self.find_expired_ids(graph) if graph is not None else set[Any]()
         return {
             node: (ids - gone, tombstone and not gone and not (self.forgets_tombstones and not ids))
             for node, (ids, tombstone) in held.items()

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers.model import KINDS, written
+from sunder.checkers.registers.model import KINDS, get_written_value
 from sunder.checkers.verdict import Anomaly, anomaly
 from sunder.history.history import History, Operation
 
@@ -35,7 +35,9 @@ def wrong_versions(history: History, *, exact: bool) -> Iterator[Anomaly]:
     """Yields the first anomaly of each key."""
     for ops in history.by_key(*KINDS).values():
         known = [
-            Versioned(op, version, next(iter(op.value or ()), None) if op.f == "get" else written(op))
+            Versioned(
+                op, version, next(iter(op.value or ()), None) if op.f == "get" else get_written_value(op)
+            )
             for op in ops
             if op.type == "ok" and op.f != "append" and type(version := op.meta.get("version")) is int
         ]
@@ -82,7 +84,7 @@ def _unwritten(known: list[Versioned], ops: list[Operation]) -> Iterator[Anomaly
     others = [op for op in ops if op.f != "get" and op.possible and "version" not in op.meta]
     if not writes or any(op.f == "append" for op in ops):
         return
-    possible, oldest = {written(op) for op in others}, writes[min(writes)]
+    possible, oldest = {get_written_value(op) for op in others}, writes[min(writes)]
     for each in known:
         if each.version > oldest.version and each.version not in writes and each.value not in possible:
             yield _wrong(f"Version that nobody wrote: {each} with {each.value}", oldest, each)

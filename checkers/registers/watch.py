@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.registers.model import written
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import NEVER, History, Malformed, Operation
 
@@ -86,21 +86,25 @@ class Watch:
         def add(change: WatchedChange, by: Operation) -> None:
             other, first = known.setdefault(change.place, (change, by))
             if other.value != change.value:
-                message = f"{_named(change)} is {change.value} for one client, and {other.value} for another"
+                message = (
+                    f"{_name_change(change)} is {change.value} for one client, and {other.value} for another"
+                )
                 steps = [(first, f"shows {other.value}"), (by, f"shows {change.value}")]
                 found.append(anomaly("contradiction", change.key, message, steps))
 
         for write in history.select("put", "cas", "delete"):
             if write.type == "ok" and (position := write.meta.get("revision")) is not None:
-                add(WatchedChange(position, write.key, written(write)), write)
+                add(WatchedChange(position, write.key, get_written_value(write)), write)
         belated: defaultdict[Any, set[Place]] = defaultdict(set)
         """Maps each client to the changes that it received after newer ones."""
         for answer in answers:
-            found += _disordered(answer, known)
+            found += _find_disordered_changes(answer, known)
             for change in answer.changes:
                 if not answer.covers(change.key):
-                    message = f"{_named(change)} was delivered to a client that did not ask for this key"
-                    steps = [(answer.op, f"asked for {_watched(*answer.scope)}")]
+                    message = (
+                        f"{_name_change(change)} was delivered to a client that did not ask for this key"
+                    )
+                    steps = [(answer.op, f"asked for {_name_watched_keys(*answer.scope)}")]
                     found.append(anomaly("unrequested", change.key, message, steps))
                 if change.value is not None:  # a key can also disappear without a delete, because it expired
                     write = writes.first.get((change.key, change.value))
@@ -108,8 +112,8 @@ class Watch:
                 add(change, answer.op)
                 if change.position <= answer.after:
                     belated[answer.op.process].add(change.place)
-        found += _swapped(writes, known, answers)
-        found += _outdated(history)
+        found += _find_swapped_changes(writes, known, answers)
+        found += _find_outdated_reads(history)
         found += _executed_twice(writes, known)
         scopes = {answer.scope: answer for answer in answers}
         covered = {
@@ -136,7 +140,7 @@ class Watch:
         watches = any(True for _ in history.select("watch"))
         undecided = "" if shown or not watches else "no watch delivered a change"
         places = Counter((change.key, change.value) for change, _ in known.values())
-        acknowledged = Counter((w.key, written(w)) for w in writes.every if w.type == "ok")
+        acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
         for (key, value), times in acknowledged.items():
             watched = any(each.covers(key) for each in scopes.values())
             if shown and watched and times > max(1, places[key, value]):
@@ -160,19 +164,19 @@ class Writes:
     def __init__(self, history: History) -> None:
         self.first: dict[tuple[Any, Any], Operation] = {}
         """The first write of each value. A failed write is listed only if no other write has the same value."""
-        self.every = list(history.select("put", "cas", where=lambda op: written(op) is not None))
-        self.times = Counter((op.key, written(op)) for op in self.every if op.possible)
+        self.every = list(history.select("put", "cas", where=lambda op: get_written_value(op) is not None))
+        self.times = Counter((op.key, get_written_value(op)) for op in self.every if op.possible)
         for op in self.every:
-            before = self.first.setdefault((op.key, written(op)), op)
+            before = self.first.setdefault((op.key, get_written_value(op)), op)
             if not before.possible:
-                self.first[op.key, written(op)] = op
+                self.first[op.key, get_written_value(op)] = op
 
     def of(self, change: WatchedChange) -> Operation | None:
         """Returns the write that made a change, if there is only one with this value."""
         name = change.key, change.value
         return self.first.get(name) if self.times[name] == 1 else None
 
-    def made(self, changes: list[WatchedChange]) -> Iterator[tuple[WatchedChange, Operation, int]]:
+    def match_changes(self, changes: list[WatchedChange]) -> Iterator[tuple[WatchedChange, Operation, int]]:
         """Yields each change with its write, and the event by which the change must have taken effect.
 
         `changes` must be in order. If several writes wrote the same value, the first of them to begin is matched to the
@@ -182,8 +186,11 @@ class Writes:
         places = Counter((change.key, change.value) for change in changes)
         equal: defaultdict[tuple[Any, Any], list[Operation]] = defaultdict(list)
         for op in self.every:
-            if op.possible and self.times[op.key, written(op)] == places[op.key, written(op)]:
-                equal[op.key, written(op)].append(op)
+            if (
+                op.possible
+                and self.times[op.key, get_written_value(op)] == places[op.key, get_written_value(op)]
+            ):
+                equal[op.key, get_written_value(op)].append(op)
         pairs = {name: zip(ops, sorted(op.end for op in ops), strict=True) for name, ops in equal.items()}
         for change in changes:
             if (write := self.of(change)) is not None:
@@ -192,11 +199,11 @@ class Writes:
                 yield change, *pair
 
 
-def _watched(key: Any, prefix: Any) -> str:
+def _name_watched_keys(key: Any, prefix: Any) -> str:
     return f"{key}" if prefix is None else f"all keys that begin with {str(prefix)!r}"
 
 
-def _named(change: WatchedChange) -> str:
+def _name_change(change: WatchedChange) -> str:
     return f"the change to {change.key} at position {change.position}"
 
 
@@ -204,7 +211,7 @@ def _in_order(changes: Iterable[WatchedChange]) -> list[WatchedChange]:
     return sorted(changes, key=lambda change: (change.position, str(change.key)))
 
 
-def _disordered(
+def _find_disordered_changes(
     answer: WatchAnswer, known: dict[Place, tuple[WatchedChange, Operation]]
 ) -> Iterator[Anomaly]:
     """Finds changes that were delivered twice or too late. `known` contains the changes of all earlier answers."""
@@ -216,16 +223,16 @@ def _disordered(
             change.position <= answer.after and by.f == "watch" and by is not answer.op
         ):
             steps = [(by, "delivered it")] if change.place not in seen else []
-            message = f"{_named(change)} was delivered twice"
+            message = f"{_name_change(change)} was delivered twice"
             yield anomaly("repeated", change.key, message, [*steps, (answer.op, "delivered it again")])
         elif change.position < highest or change.position <= answer.after:
-            message = f"{_named(change)} was delivered after changes up to position {highest}"
+            message = f"{_name_change(change)} was delivered after changes up to position {highest}"
             yield anomaly("reordered", change.key, message, [(answer.op, "delivered it too late")])
         seen.add(change.place)
         highest = max(highest, change.position)
 
 
-def _swapped(
+def _find_swapped_changes(
     writes: Writes, known: dict[Place, tuple[WatchedChange, Operation]], answers: list[WatchAnswer]
 ) -> Iterator[Anomaly]:
     """Finds changes whose positions contradict the order in which they were written.
@@ -238,7 +245,7 @@ def _swapped(
     latest: dict[Any, tuple[Operation, WatchedChange]] = {}
     """Of the writes examined so far, the one that began last, with its change. If each key has its own positions, there
     is one entry for each key, else a single entry."""
-    for change, write, end in writes.made(_in_order(change for change, _ in known.values())):
+    for change, write, end in writes.match_changes(_in_order(change for change, _ in known.values())):
         log = None if shared else change.key
         other, earlier = latest.setdefault(log, (write, change))
         if end < other.index and earlier.position < change.position:
@@ -254,7 +261,7 @@ def _swapped(
             latest[log] = write, change
 
 
-def _outdated(history: History) -> Iterator[Anomaly]:
+def _find_outdated_reads(history: History) -> Iterator[Anomaly]:
     """Finds reads that were answered at an old position, although a client knew a newer one before the read began.
     Reports each position only once."""
     named = [
@@ -323,15 +330,20 @@ def _missing(
             continue
         steps = [(known[change.place][1], "shows the change"), (answer.op, "does not deliver it")]
         if change.position in positions:
-            message = f"{_named(change)} is missing, although other changes of its transaction were delivered"
+            message = (
+                f"{_name_change(change)} is missing, although other changes of its transaction were delivered"
+            )
             yield anomaly("torn", change.key, message, steps)
         elif change.place in belated:
             continue  # the change arrived late, which is reported as `reordered`
         elif positions and change.position < min(positions):
-            message = f"a watch for changes after position {answer.after} began only at {min(positions)}, so {_named(change)} is missing"
+            message = (
+                f"a watch for changes after position {answer.after} began only at {min(positions)}, "
+                f"so {_name_change(change)} is missing"
+            )
             yield anomaly("late", change.key, message, steps)
         else:
-            message = f"{_named(change)} was not delivered to a client that should have received all changes up to {answer.until}"
+            message = f"{_name_change(change)} was not delivered to a client that should have received all changes up to {answer.until}"
             yield anomaly("lost", change.key, message, steps)
 
 
@@ -373,9 +385,7 @@ def _never_shown(
             continue
         passed = bisect_right(spans, -write.end - 1, key=lambda span: -span.end)
         if passed and earliest[passed - 1].begin < write.index:
-            message = (
-                f"{written(write)} was written to {write.key} and acknowledged, but no watch delivered it"
-            )
+            message = f"{get_written_value(write)} was written to {write.key} and acknowledged, but no watch delivered it"
             proof = [(op, "shows that a watch moved past this write") for op in earliest[passed - 1].proof]
             found.append(anomaly("lost", write.key, message, [(write, "acknowledged"), *proof]))
         else:

@@ -63,7 +63,7 @@ class _Calls(NamedTuple):
     reads: Any
 
 
-def undecided(history: History, guarantee: RegisterGuarantee) -> Undecided:
+def find_undecided_keys(history: History, guarantee: RegisterGuarantee) -> Undecided:
     columns = history.columns
     f, kind, keys = columns.f, columns.kind, len(columns.keys)
     used = (f <= CAS) | (f == APPEND)
@@ -187,7 +187,7 @@ def _operations(columns: Columns, rows: Int64) -> dict[Any, list[Operation]]:
         shown = [
             columns.id(id) for id in columns.shown[columns.shown_at[row] : columns.shown_at[row + 1]].tolist()
         ]
-        done = op.completed(KINDS[kind], shown if f == GET else op.value)
+        done = op.complete_as(KINDS[kind], shown if f == GET else op.value)
         found.setdefault(op.key, []).append(
             Operation(op, msgspec.structs.replace(done, index=completed) if completed >= 0 else None)
         )

@@ -202,7 +202,7 @@ def search(uses: Uses, rule: Rule, *, fast: bool = False, assumed: tuple[Order, 
         case "causes":
             if visible.cyclic:
                 return _acyclic(visible, visible.edges)
-            answer = _acyclic(visible.adding(ww, visible.inferred()), visible.edges)
+            answer = _acyclic(visible.adding(ww, visible.infer_edges()), visible.edges)
             return answer if visible.chained or not answer.possible else Decision(None)
         case "older":
             known = visible.adding(ww)
@@ -240,7 +240,7 @@ def _newest_appender(uses: Uses, one: Any, beside: Any) -> Any:
 
     If the read `one[i]` shows the append of this transaction, it also shows the appends of the others.
     """
-    listed, last = uses.listed()
+    listed, last = uses.list_shown_appends()
     # One row for each append that a read showed, and each write of the same transaction.
     position = np.full(len(uses.writer), UNSET)
     position[listed] = np.arange(len(listed))
@@ -277,7 +277,7 @@ def _acyclic(known: Constraints, causes: Edges) -> Decision:
 def _saturate(known: Constraints, tries: Iterator[int], depth: int = 0) -> Decision:
     """Applies the rules until they give no new edges. Then looks for an order of the remaining writes."""
     while not known.cyclic:
-        new = known.inferred()
+        new = known.infer_edges()
         if not len(new):
             return _complete(known, tries, depth)
         known = known.adding(new)

@@ -7,8 +7,8 @@ import msgspec
 from sunder.checkers.consistency import Judgement, bank, judge_order
 from sunder.checkers.guarantees import BankGuarantee, guarantee_of
 from sunder.checkers.isolation_levels import STRICTEST
-from sunder.checkers.isolation_levels import guaranteed as guaranteed_level
-from sunder.checkers.verdict import Verdict, anomaly, conclude, garbled_answers, untested
+from sunder.checkers.isolation_levels import read_guarantee as guaranteed_level
+from sunder.checkers.verdict import Verdict, anomaly, conclude, explain_untested, garbled_answers
 from sunder.history.history import History, Operation
 from sunder.history.shape import Balances
 
@@ -69,7 +69,7 @@ class Bank:
                 not_judged.append(order.not_judged)
         transferred = any(op.type == "ok" for op in history.select("transfer"))
         changed = transferred or any(op.key in first and op.value != first[op.key].value for op in reads)
-        undecided = untested(read=first or (reads and total is not None), changed=changed)
+        undecided = explain_untested(read=first or (reads and total is not None), changed=changed)
         if not undecided and total is None and len(reads) == len(first):
             undecided = "only one read succeeded, so no totals were compared; repeat the test with more reads"
         return conclude(

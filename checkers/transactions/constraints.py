@@ -144,7 +144,7 @@ class Uses(NamedTuple):
             lists=self.lists,
         )
 
-    def listed(self) -> tuple[Any, Any]:
+    def list_shown_appends(self) -> tuple[Any, Any]:
         """Returns the appends that reads showed, sorted by key and position. Also returns, for each read, where the last
         append that it showed is in this array, or UNSET.
 
@@ -210,7 +210,7 @@ class Constraints:
             (assumed[0], every[np.flatnonzero(assumed[1])]),
         ]
         for order, members in orders:
-            edges.append(self._ordered(order, members))
+            edges.append(self._build_order_edges(order, members))
             self._nodes = max(self._nodes, int(edges[-1][:, :2].max(initial=-1)) + 1)
         self._use(np.concatenate(edges))
 
@@ -244,10 +244,10 @@ class Constraints:
 
     @property
     def chained(self) -> bool:
-        """Whether every transaction is part of a chain. If not, `inferred` may miss edges."""
+        """Whether every transaction is part of a chain. If not, `infer_edges` may miss edges."""
         return bool((self._chain >= 0).all())
 
-    def _grouped(self, key: Any, size: int) -> tuple[Any, Any]:
+    def _group_by_key(self, key: Any, size: int) -> tuple[Any, Any]:
         """Returns the rows sorted by key, and the position at which the rows of each key begin."""
         if self._fast:
             from sunder.checkers.kernels import by_key  # noqa: PLC0415  loads numba
@@ -259,7 +259,7 @@ class Constraints:
     def _neighbours(self, edges: Edges, side: int) -> tuple[Any, Any]:
         """Returns (at, others). Node i has edges to `others[at[i]:at[i + 1]]` if `side` is 0, and edges from these
         nodes if `side` is 1."""
-        rows, at = self._grouped(edges[:, side], self._nodes)
+        rows, at = self._group_by_key(edges[:, side], self._nodes)
         return at, edges[rows, 1 - side]
 
     def after(self, earlier: Any, later: Any) -> Edges:
@@ -276,7 +276,7 @@ class Constraints:
         To keep the number of edges small, each list has a chain of additional nodes, one for each append.
         """
         uses = self.uses
-        rows, last = uses.listed()
+        rows, last = uses.list_shown_appends()
         node = self._nodes + np.arange(len(rows))
         same = uses.written_key[rows[1:]] == uses.written_key[rows[:-1]]
         return np.concatenate(
@@ -287,7 +287,7 @@ class Constraints:
             ]
         )
 
-    def _ordered(self, order: Order, members: Ints) -> Edges:
+    def _build_order_edges(self, order: Order, members: Ints) -> Edges:
         """Returns edges for the order of the transactions in `members`."""
         uses = self.uses
         if order == "process":
@@ -321,7 +321,7 @@ class Constraints:
         names, session = np.unique(self.uses.process[answered], return_inverse=True)
         if 0 < len(names) <= CHAINS_MAX:
             self._width = max(self._width, len(names))
-            rows, at = self._grouped(session, len(names))
+            rows, at = self._group_by_key(session, len(names))
             self._chain[answered] = session
             self._place[answered[rows]] = np.arange(len(rows)) - np.repeat(at[:-1], np.diff(at))
 
@@ -340,7 +340,7 @@ class Constraints:
                 return clock
             self._width *= 4
 
-    def inferred(self) -> Edges:
+    def infer_edges(self) -> Edges:
         """Applies the two rules of `arbitration.py` once, and returns the new edges."""
         uses, moments = self.uses, self._moments
         self._clock = self._clocks()
@@ -365,7 +365,7 @@ class Constraints:
         return new[~among(pairs, known)]
 
     def are_open(self, pairs: Any) -> Any:
-        """Returns for each pair of transactions whether their order is still open. Call `inferred` first."""
+        """Returns for each pair of transactions whether their order is still open. Call `infer_edges` first."""
         undecided: Any = (pairs >= 0).all(axis=1)
         undecided[undecided] = self._chain[pairs[undecided, 0]] >= 0
         earlier, later = pairs[undecided].T
@@ -391,8 +391,8 @@ class Constraints:
         in_order = np.argsort(written, kind="stable")
         found = np.append(in_order, 0)[np.searchsorted(written[in_order], read)]
         version = np.where(uses.source == UNSET, first + uses.read_key, found)
-        reads, read_at = self._grouped(uses.reader, self._transactions)
-        writes, write_at = self._grouped(uses.writer, self._transactions)
+        reads, read_at = self._group_by_key(uses.reader, self._transactions)
+        writes, write_at = self._group_by_key(uses.writer, self._transactions)
         early, place = precedence.run_in_order(self._fast)(
             (at, target, np.bincount(self.edges[:, 1], minlength=self._nodes)),
             (read_at, uses.read_key[reads], version[reads]),
@@ -419,7 +419,7 @@ class Constraints:
         total = self.adding(self.after(*self.replacing(place).T))
         return (
             not total.cyclic
-            and not len(total.inferred())
+            and not len(total.infer_edges())
             and bool((total._chain[self.uses.writer] >= 0).all())  # the rules skip writes without a chain
         )
 

@@ -105,7 +105,7 @@ class Search:
     def g1c(self) -> Cycle | None:
         return self._shortest("G1c", "wr", self._after)
 
-    def fractured(self) -> Cycle | None:
+    def find_fractured_read(self) -> Cycle | None:
         """Returns a cycle of two transactions, where one saw only some of the other's writes."""
         for a, b in self._all("rw"):
             if a in self._next(b, ("wr",)):
@@ -271,7 +271,9 @@ def _without_order(edges: Edges, nodes: set[int], graph: Graph, indefinite: Coll
     found = [cycle] if (cycle := Search(edges, nodes.difference(indefinite)).g0()) else []
     if not found and (cycle := search.g0()):
         found.append(msgspec.structs.replace(cycle, indefinite=True))
-    found += [cycle for look in (search.g1c, missed.fractured, search.g_single) if (cycle := look())]
+    found += [
+        cycle for look in (search.g1c, missed.find_fractured_read, search.g_single) if (cycle := look())
+    ]
     if not found and (
         cycle := _in_either_order(edges, nodes, graph, parallel=True)
         or search.g_nonadjacent()
@@ -341,7 +343,7 @@ def _in_either_order(
 
 def _with_reads(edges: Edges, graph: Graph, nodes: Collection[int]) -> Edges:
     """Adds a direct edge for each write that a transaction saw or missed. The weak levels follow no `ww` edges."""
-    return _with(edges, chain(graph.missed(nodes), graph.seen(nodes)))
+    return _with(edges, chain(graph.find_missed_writes(nodes), graph.find_seen_writes(nodes)))
 
 
 def _with(edges: Edges, added: Iterable[tuple[int, int, Dependency]]) -> Edges:

@@ -88,7 +88,7 @@ class Graph:
         """Whether the search for cycles gave up before it had tried every order of the appends in `unordered`."""
         self.versions: list[_Versions] = []
 
-    def missed(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
+    def find_missed_writes(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
         """Yields pairs of transactions where the first one read a version of a key, and the second one wrote a later
         version.
 
@@ -107,7 +107,7 @@ class Graph:
                             if t != writer:
                                 yield t, writer, Dependency("rw", each.key, version, new)
 
-    def seen(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
+    def find_seen_writes(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
         """Yields pairs of transactions where the second one read an element that the first one appended.
 
         The `wr` edges of the graph are not enough for this, because they begin only at the writer of the last element.
@@ -184,7 +184,7 @@ class Inference:
         self.graph = Graph()
         self._keys: defaultdict[Any, _Key] = defaultdict(_Key)
         self._collect()
-        self.committed = self._committed(known)
+        self.committed = self._find_committed(known)
         self._certain = frozenset(self.committed)
         for key, content in self._keys.items():
             if content.ambiguous:
@@ -246,7 +246,7 @@ class Inference:
                 return read
         return None
 
-    def _committed(self, known: Iterable[int]) -> list[int]:
+    def _find_committed(self, known: Iterable[int]) -> list[int]:
         """Returns the transactions that certainly committed.
 
         They were acknowledged, or another transaction read one of their writes.
@@ -456,7 +456,7 @@ class Inference:
                         if isinstance(known.get(key), tuple)
                         else known.get(key, list(own[key]))
                     )
-                    message = f"{FIRST} read {key} as {_shown(value)}, but its earlier steps require {_shown(wanted)}"
+                    message = f"{FIRST} read {key} as {_format_value(value)}, but its earlier steps require {_format_value(wanted)}"
                     self._find("internal", key, (t,), message)
                 known[key], own[key] = value, ()
                 continue
@@ -489,7 +489,7 @@ def _is_prefix(read: Any, order: list[Any]) -> bool:
     return list(elements) == order[: len(elements)]
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return (
         "nothing"
         if value is None

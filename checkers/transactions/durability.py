@@ -52,7 +52,9 @@ def _route(graph: Graph, source: int, target: int) -> tuple[int, ...]:
     return ()
 
 
-def lost(found: list[Transaction], graph: Graph, *, overwrites: bool = False) -> Iterator[Finding]:
+def find_lost_commits(
+    found: list[Transaction], graph: Graph, *, overwrites: bool = False
+) -> Iterator[Finding]:
     """Finds lost commits. `graph` says how the transactions depend on each other.
 
     With `overwrites`, a transaction may replace a write that it has not seen, as at levels that allow lost updates. Then

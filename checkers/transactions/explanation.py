@@ -47,7 +47,7 @@ def _split(kind: str) -> tuple[str, str]:
     return (base, order) if order in _ORDERS else (kind, "")
 
 
-def _titled(kind: str, message: str, *, only_reads: bool = False) -> str:
+def _add_title(kind: str, message: str, *, only_reads: bool = False) -> str:
     """Puts the common name of the anomaly before the sentence. `only_reads` is true if one of the transactions writes nothing."""
     base, order = _split(kind)
     name = "stale read" if kind in ("G-single-partition", "G-single-realtime") else NAMES[base]
@@ -76,7 +76,7 @@ def direct(finding: Finding, found: list[Transaction]) -> Anomaly:
     return Anomaly(
         kind=finding.name,
         key=finding.key,
-        message=_titled(finding.name, message)
+        message=_add_title(finding.name, message)
         if finding.key is not None
         else f"contradictory reads ({finding.name}): {message}",
         witness=tuple(found[t].index for t in name),
@@ -93,7 +93,7 @@ def circular(cycle: Cycle, found: list[Transaction]) -> Anomaly:
     readers = _readers(steps, found)
     name = _names([*inside, *readers])
     told = _relations(steps, found, name)
-    everybody = _listed(sorted(name[t] for t in inside))
+    everybody = _join_names(sorted(name[t] for t in inside))
     message = f"no order of {everybody} is possible: {'; '.join(told.values())}"
     if cycle.anomaly != cycle.name:
         unanswered = [name[t] for t in inside if found[t].status != "ok"]
@@ -115,7 +115,7 @@ def circular(cycle: Cycle, found: list[Transaction]) -> Anomaly:
     return Anomaly(
         kind=cycle.anomaly,
         key=next((d.key for _, d in steps if d.key is not None), None),
-        message=_titled(
+        message=_add_title(
             cycle.anomaly, message, only_reads=any(all(s.f == "r" for s in found[t].steps) for t in inside)
         ),
         witness=tuple(found[t].index for t in name),
@@ -167,9 +167,7 @@ def _relation(d: Dependency, found: list[Transaction], t: int, other: int, a: st
     match d.kind:
         case "ww" if d.new is None:
             keys = [{step.key for step in found[i].steps if step.f == "append"} for i in (t, other)]
-            return (
-                f"suppose that {a} appended to {_listed(sorted(map(str, keys[0] & keys[1])))} before {b} did"
-            )
+            return f"suppose that {a} appended to {_join_names(sorted(map(str, keys[0] & keys[1])))} before {b} did"
         case "ww":
             return f"{a} {wrote(t)} {d.old} to {d.key}, and {b} then {wrote(other)} {d.new}"
         case "wr":
@@ -186,14 +184,14 @@ def levels(ruled_out: Collection[str], *, timed: bool, unknown: Collection[str])
     """Says which isolation levels a history rules out, and which it still allows. `unknown` lists the undecided levels."""
 
     def weakest(names: Collection[str]) -> str:
-        return _listed([a for a in names if not any(forbidden(b) < forbidden(a) for b in names)], "or")
+        return _join_names([a for a in names if not any(forbidden(b) < forbidden(a) for b in names)], "or")
 
     out = {*ruled_out, *unknown}
     possible = [name for name in LEVELS if name not in out and (timed or name not in NEED_TIMES)]
     strongest = [a for a in possible if not any(forbidden(a) < forbidden(b) for b in possible)]
     said: list[str] = []
     if strongest:
-        said.append(f"possible at {'' if out else 'every level up to '}{_listed(strongest)}")
+        said.append(f"possible at {'' if out else 'every level up to '}{_join_names(strongest)}")
     if ruled_out:
         said.append(f"{'but not at' if strongest else 'impossible even at'} {weakest(ruled_out)}")
     if unknown := [name for name in unknown if name not in ruled_out]:
@@ -201,6 +199,6 @@ def levels(ruled_out: Collection[str], *, timed: bool, unknown: Collection[str])
     return f"isolation: {', '.join(said)}"
 
 
-def _listed(names: Iterable[str], word: str = "and") -> str:
+def _join_names(names: Iterable[str], word: str = "and") -> str:
     *most, last = names
     return f"{', '.join(most)} {word} {last}" if most else last

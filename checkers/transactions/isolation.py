@@ -22,13 +22,13 @@ class Transactions:
     name = "transactions"
 
     def check(self, history: History) -> Verdict:
-        return self._judged(history, levels.guaranteed(history))
+        return self._judge_history(history, levels.read_guarantee(history))
 
-    def _judged(self, history: History, guarantee: levels.Guarantee) -> Verdict:
+    def _judge_history(self, history: History, guarantee: levels.Guarantee) -> Verdict:
         selected = history.run_kernels(partial(select, guarantee=guarantee)) or select_all(history, guarantee)
         if selected.inference.first_unclear:
             # An unclear initial value does not matter if all reads are possible with registers that begin empty.
-            empty = self._judged(history, msgspec.structs.replace(guarantee, preloaded=False))
+            empty = self._judge_history(history, msgspec.structs.replace(guarantee, preloaded=False))
             if empty.valid is Valid.VALID:
                 return empty
         found, inference, nodes = selected.found, selected.inference, selected.in_cycles
@@ -52,12 +52,12 @@ class Transactions:
             )
         else:
             more, unknown = (
-                registers.explained(inference.transactions, selected.impossible, names),
+                registers.explain_violations(inference.transactions, selected.impossible, names),
                 selected.unknown,
             )
         names |= {f.name for f in more}
         overwrites = "lost-update" not in levels.forbidden(guarantee.level)
-        missing = durability.lost(inference.transactions, inference.graph, overwrites=overwrites)
+        missing = durability.find_lost_commits(inference.transactions, inference.graph, overwrites=overwrites)
         lost = list(missing) if guarantee.durable else []
         out = levels.ruled_out(names)
         wrong = names & levels.forbidden(guarantee.level)
@@ -91,11 +91,15 @@ class Transactions:
             ],
         }
         return conclude(
-            history, self, anomalies, _undecided(selected, guarantee.level, unknown), evidence=evidence
+            history,
+            self,
+            anomalies,
+            _explain_undecided(selected, guarantee.level, unknown),
+            evidence=evidence,
         )
 
 
-def _undecided(selected: Selection, level: str, unknown: Collection[str]) -> str:
+def _explain_undecided(selected: Selection, level: str, unknown: Collection[str]) -> str:
     for key, why in selected.inference.undecided.items():
         return f"key {key}: {why}"
     untried = selected.impossible is None and selected.inference.graph.untried

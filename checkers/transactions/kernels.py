@@ -310,11 +310,11 @@ def uses(history: History, table: Transactions, committed: Any, versions: Versio
         replaced = np.concatenate(
             [
                 np.stack([listed, following[listed]], axis=1)[following[listed] != UNSET],
-                _joined(steps.key, last, unread),
+                _join_on_key(steps.key, last, unread),
             ]
         )
         missed = np.concatenate(
-            [np.stack([read, after], axis=1)[after != UNSET], _joined(steps.key, current, unread)]
+            [np.stack([read, after], axis=1)[after != UNSET], _join_on_key(steps.key, current, unread)]
         )
     return rows, Uses(
         columns.invoked[table.rows[rows]],
@@ -426,7 +426,7 @@ def _contradicting(table: Transactions, versions: Versions, earlier: Any, later:
     return np.flatnonzero(np.bincount(component)[component[: 2 * count]] > 1) % count
 
 
-def _joined(key: Int32, first: Int64, second: Int64) -> Int64:
+def _join_on_key(key: Int32, first: Int64, second: Int64) -> Int64:
     """Pairs each step in `first` with each step in `second` that uses the same key. Leaves out keys with too many
     pairs.
     """

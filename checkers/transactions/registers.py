@@ -131,12 +131,12 @@ def impossible(
     committed, seen = used
     fast = len(found) > PLAIN_MAX and compiled.available()
     proofs, unknown = arbitration.impossible(seen, level, timed=timed, fast=fast, known=ruled_out(anomalies))
-    return explained(
+    return explain_violations(
         found, {level: committed[proof].tolist() for level, proof in proofs.items()}, anomalies
     ), unknown
 
 
-def explained(
+def explain_violations(
     found: list[Transaction], proofs: dict[str, list[int]], anomalies: Iterable[str]
 ) -> list[Finding]:
     """Returns an anomaly for each isolation level that the history violates, unless the known `anomalies` already rule

@@ -83,7 +83,7 @@ def select(history: History, guarantee: Guarantee) -> Selection:
         keys = kernels.unclear_at_first(history, table, versions, stale=guarantee.may_be_stale)
         suspicious[keys] = unclear[keys] = True
 
-    def judged(keys: Any, more: Int64) -> tuple[Int64, list[Transaction], Inference]:
+    def judge_keys(keys: Any, more: Int64) -> tuple[Int64, list[Transaction], Inference]:
         """Judges these keys in plain Python.
 
         Selects the transactions that use these keys or are in `more`. Returns their numbers, the transactions
@@ -99,14 +99,14 @@ def select(history: History, guarantee: Guarantee) -> Selection:
             labels.add(transaction.steps[int(place)].key)
         return chosen, found, Inference(found, labels, np.flatnonzero(committed[chosen]).tolist(), guarantee)
 
-    def used(kept: Any) -> tuple[Int64, Uses]:
+    def collect_uses(kept: Any) -> tuple[Int64, Uses]:
         """Returns the transactions that the mask `kept` selects, and how they used each key."""
         rows, uses = kernels.uses(history, table, kept, versions, unclear)
         if table.lists and unclear.any():
-            uses = _with_appends(uses, rows, judged(unclear, np.empty(0, np.int64)))
+            uses = _with_appends(uses, rows, judge_keys(unclear, np.empty(0, np.int64)))
         return rows, uses
 
-    impossible, unknown = _impossible(used, committed, outcome, guarantee)
+    impossible, unknown = _impossible(collect_uses, committed, outcome, guarantee)
     proofs: Any = np.unique(np.concatenate([np.empty(0, np.int64), *impossible.values()]))
     inside = np.isin(steps.transaction, proofs)
     users = np.unique(np.stack([steps.key, steps.transaction])[:, inside], axis=1)[0]
@@ -115,10 +115,10 @@ def select(history: History, guarantee: Guarantee) -> Selection:
     if guarantee.durable:
         keys |= kernels.perhaps_lost(history, table, versions, committed, unclear)
     if keys.any() or len(proofs):
-        chosen, found, inference = judged(keys, proofs)
+        chosen, found, inference = judge_keys(keys, proofs)
         committed[chosen[inference.committed]] = True
         # A proof may leave out the writers of later elements, which connect a reader to the writer of an earlier one.
-        for edge in inference.graph.seen(
+        for edge in inference.graph.find_seen_writes(
             {t for level in _WEAK for t in _places(chosen, impossible.get(level, []))}
         ):
             inference.graph.add(*edge)

@@ -118,7 +118,7 @@ def without_first_values(found: list[Transaction], guarantee: Guarantee) -> list
 
     lists = any(s.f == "append" or isinstance(s.value, tuple) for t in found for s in t.steps)
 
-    def translated(step: Step) -> Step:
+    def translate_step(step: Step) -> Step:
         if step.f != "r" or not step.known:
             return step
         if isinstance(step.value, tuple):
@@ -129,7 +129,7 @@ def without_first_values(found: list[Transaction], guarantee: Guarantee) -> list
             return step if empty else msgspec.structs.replace(step, value="nil")
         return msgspec.structs.replace(step, value=None) if first.get(step.key) == step.value else step
 
-    return [msgspec.structs.replace(t, steps=tuple(map(translated, t.steps))) for t in found]
+    return [msgspec.structs.replace(t, steps=tuple(map(translate_step, t.steps))) for t in found]
 
 
 def read_transaction(operation: Operation) -> Transaction:

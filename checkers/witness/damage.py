@@ -16,8 +16,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from sunder.checkers.health.faults import description, name_of
-from sunder.checkers.registers.model import written
-from sunder.checkers.registers.overwrites import WRITES, found
+from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import BUILT_IN, NEMESIS, PROBE
@@ -85,7 +85,7 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge) -> Verd
     return replace(verdict, anomalies=tuple(anomalies), more=more)
 
 
-def explained(history: History, verdict: Verdict, judge: Judge, original: Verdict) -> Verdict:
+def explain_damage(history: History, verdict: Verdict, judge: Judge, original: Verdict) -> Verdict:
     """Adds the node that differs and the fault before it to the first anomaly, and names lost writes as such.
 
     `original` is the verdict before `with_first_anomaly`.
@@ -248,12 +248,18 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
         return anomaly
     ops = history.once(History.by_key).get(read.key, [])
     reads = [op for op in ops if op.f in ("get", "cas") and op.type == "ok"]
-    missed = {found(op) if op.f == "get" else written(op) for op in earlier} - {found(read)}
-    for write in (op for op in ops if op.f in WRITES and op.type == "ok" and written(op) in missed):
+    missed = {get_found_value(op) if op.f == "get" else get_written_value(op) for op in earlier} - {
+        get_found_value(read)
+    }
+    for write in (op for op in ops if op.f in WRITES and op.type == "ok" and get_written_value(op) in missed):
         fault = _first_destroying_fault(history, write, read.end) if write.end < read.index else None
         later = [op for op in reads if fault is not None and op.index > max(fault.index, write.end)]
-        forgotten = any(op.node == write.node and found(op) == found(read) for op in later)
-        if forgotten and not any(found(op) == written(write) for op in later if op.index >= read.index):
+        forgotten = any(
+            op.node == write.node and get_found_value(op) == get_found_value(read) for op in later
+        )
+        if forgotten and not any(
+            get_found_value(op) == get_written_value(write) for op in later if op.index >= read.index
+        ):
             rest = anomaly.message.removeprefix("Stale read")
             return replace(
                 anomaly,

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any, cast
 
-from sunder.checkers.observations import homes
-from sunder.checkers.registers.model import written
+from sunder.checkers.observations import find_home_replicas
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, value_text
 from sunder.checkers.witness.subhistory import Source
@@ -172,13 +172,15 @@ class WitnessText:
         self._composite = any(op.f in ("add", "remove", "read") for op in self.operations)
         self._shared = _shared_keys(self.operations)
         self._quorums: dict[str, int] = next(
-            (look.value for look in history.observed("quorums")), dict[str, int]()
+            (look.value for look in history.select_observations("quorums")), dict[str, int]()
         )
-        self.homes: list[str] = homes(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
+        self.homes: list[str] = (
+            find_home_replicas(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
+        )
         """The home replicas of the anomaly's key at the end of the run, if they are known."""
         self._mine: dict[Any, set[Any]] = {}
         for op in self.operations:
-            value = written(op)
+            value = get_written_value(op)
             if value is not None and isinstance(value, Hashable):
                 self._mine.setdefault(op.key, set()).add(value)
 
@@ -186,11 +188,11 @@ class WitnessText:
         """Lists the ids that matter for the witness, and says how many other ids there are."""
         values = list(values)
         try:
-            return self._named(key, values)
+            return self._name_values(key, values)
         except UNEXPECTED:
             return ids(values)
 
-    def _named(self, key: Any, values: list[Any]) -> str:
+    def _name_values(self, key: Any, values: list[Any]) -> str:
         mine: set[Any] = self._mine.get(key, set())
         named: list[str] = []
         others: list[str] = []

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.model import written
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
 from sunder.checkers.witness.explanation import EDGE_MEANING
 from sunder.checkers.witness.subhistory import VALUES, Cut, Source, TooLargeToCut
@@ -150,7 +150,7 @@ def relations(source: Source, operations: Iterable[Operation], *, missed: bool =
     ops = sorted({o.index: o for o in operations}.values(), key=lambda o: o.index)
     among = _ValueEdges(source, ops)
     names = list(EDGE_MEANING)
-    edges = [*among.superseded(), *among.seen(), *(among.missed() if missed else ())]
+    edges = [*among.link_superseded(), *among.link_seen(), *(among.link_missed() if missed else ())]
     joined = {frozenset((e.source, e.destination)) for e in edges}
     edges += _sessions(ops)
     joined |= {frozenset((e.source, e.destination)) for e in edges if e.name == "session"}
@@ -159,7 +159,7 @@ def relations(source: Source, operations: Iterable[Operation], *, missed: bool =
     return sorted(dict.fromkeys(edges), key=lambda e: (e.destination, e.source, names.index(e.name)))
 
 
-def shown(op: Operation) -> Iterator[Shown]:
+def list_shown_values(op: Operation) -> Iterator[Shown]:
     """Yields each key that the operation's answer shows, together with the ids of its values."""
     done = op.complete
     if done is None or done.type != "ok":
@@ -191,18 +191,18 @@ class _ValueEdges:
         self._ops = ops
         self._writes: dict[Any, dict[Any, list[Operation]]] = {}
         for op in ops:
-            value = written(op)
+            value = get_written_value(op)
             if value is not None and isinstance(value, Hashable):
                 self._writes.setdefault(op.key, {}).setdefault(value, []).append(op)
 
-    def superseded(self) -> Iterator[Edge]:
+    def link_superseded(self) -> Iterator[Edge]:
         """Yields edges from each write to the writes that it replaced, and from each remove to the add of its item."""
         for op in self._ops:
             if op.f in ("put", "delete", "remove") and op.possible:
                 replaced = self._source.key(op.key).covers(op)
                 yield from (Edge(op.index, w.index, "superseded") for w in self._writers(op.key, replaced))
 
-    def seen(self) -> Iterator[Edge]:
+    def link_seen(self) -> Iterator[Edge]:
         """Yields edges from each write to the operations that showed its value.
 
         The write may be missing from the given operations. In this case, the edges begin at the newest given writes
@@ -210,7 +210,7 @@ class _ValueEdges:
         """
         for op in self._ops:
             name = "observed" if op.process == PROBE else "read-from"
-            for key, ids in shown(op):
+            for key, ids in list_shown_values(op):
                 yield from (Edge(w.index, op.index, name) for w in self._writers(key, ids) if w is not op)
 
     def _writers(self, key: Any, ids: Iterable[Any]) -> list[Operation]:
@@ -225,13 +225,13 @@ class _ValueEdges:
         found = {w for v in hashable for w in ([v] if v in mine else of.first(v, mine))}
         return [write for value in found for write in mine[value]]
 
-    def missed(self) -> Iterator[Edge]:
+    def link_missed(self) -> Iterator[Edge]:
         """Yields edges from each acknowledged write to the later reads and observations that show neither the written value
         nor a newer one."""
         for look in self._ops:
             if look.type != "ok" or look.f not in ("get", "read", "replica"):
                 continue
-            said = dict(shown(look))
+            said = dict(list_shown_values(look))
             for key in self._writes if look.f == "replica" else [look.key]:
                 of = self._source.key(key)
                 # This operation need not show values that may have been removed before it ended.

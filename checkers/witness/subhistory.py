@@ -13,9 +13,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from sunder.checkers.registers.model import written
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.version_graph import Descent, Graph
-from sunder.checkers.verdict import Anomaly, guaranteed
+from sunder.checkers.verdict import Anomaly, get_guarantee_options
 from sunder.history.compiled import NoColumns
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE, Op
@@ -77,7 +77,7 @@ class Source:
     @cached_property
     def homes(self) -> Operation | None:
         """Returns the last observation that names the home replicas of the keys."""
-        return next(iter(self.history.observed("homes")[-1:]), None)
+        return next(iter(self.history.select_observations("homes")[-1:]), None)
 
     def key(self, key: Any) -> Key:
         if key not in self._keys:
@@ -161,7 +161,7 @@ class Cut:
             # their answers, because the checker must know when each delete ended.
             guaranteed = str(source.history.header.guarantees.get("lost_writes") or "")
             lww = checker == "lost_writes" and guaranteed.startswith("lww")
-            self._deletes = self._excuses() if lww else [*map(_unanswered, self._excuses())]
+            self._deletes = self._excuses() if lww else [*map(_drop_answer, self._excuses())]
 
     def _excuses(self) -> list[Operation]:
         """Returns the deletes that are not in the witness, but may have removed a put of the witness."""
@@ -185,7 +185,7 @@ class Cut:
                 if any(op.invoke.meta.get("ttl_seconds") for op in here):
                     whole = self._source.history
                     events.append(Op(NEMESIS, "info", "log", time=whole.last_ns, index=len(whole)))
-                here = [*self._rewritten(here), *self._at_home(here), *self._deletes, *self._faults]
+                here = [*self._rewrite_operations(here), *self._at_home(here), *self._deletes, *self._faults]
             case "object":
                 here = self._object(here)
             case "counter":
@@ -197,7 +197,7 @@ class Cut:
 
     # Siblings, sets and carts.
 
-    def _rewritten(self, here: list[Operation]) -> Iterator[Operation]:
+    def _rewrite_operations(self, here: list[Operation]) -> Iterator[Operation]:
         """Yields copies of the operations in `here`. Removes all values that none of them wrote."""
         kept: dict[Any, set[Any]] = {key: set() for key in self.keys}
         for op in here:
@@ -295,7 +295,7 @@ class Cut:
         """
         kept = {op.index for op in here}
         others = {
-            w.index: _unanswered(w) if w.index in self._needed else _without_condition(w)
+            w.index: _drop_answer(w) if w.index in self._needed else _without_condition(w)
             for op in here
             for w in self._writers(op)
             if w.index not in kept and w.possible and w.index < op.end
@@ -308,13 +308,13 @@ class Cut:
         If clients append to the key, or if `read` is a failed compare-and-set, any write of the key may explain it.
         """
         everybody = self.keys[read.key].operations
-        if guaranteed(self._source.history, "linearizability").get("model"):
+        if get_guarantee_options(self._source.history, "linearizability").get("model"):
             return list(everybody)
         if read.f == "cas" and read.type == "fail":
             return [w for w in everybody if w.f in _WRITES]
         found = _found_values(read)
         grows = found and any(w.f == "append" for w in everybody)
-        return [w for w in everybody if w.f in _WRITES and (grows or written(w) in found)]
+        return [w for w in everybody if w.f in _WRITES and (grows or get_written_value(w) in found)]
 
     # Counters.
 
@@ -352,7 +352,7 @@ def _without_condition(write: Operation) -> Operation:
     return Operation(put, done, write.parent)
 
 
-def _unanswered(op: Operation) -> Operation:
+def _drop_answer(op: Operation) -> Operation:
     """Returns the operation as if it had never been answered."""
     done = op.complete
     return Operation(op.invoke, done and msgspec.structs.replace(done, type="info"), op.parent)

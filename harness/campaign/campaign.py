@@ -99,7 +99,7 @@ class Campaign:
         )
         self.failed_at = -inf if failed else inf
         """The time of the night's first failure, on the monotonic clock."""
-        if self.untested != self.outcomes.untested(self.night):
+        if self.untested != self.outcomes.find_untested_systems(self.night):
             self.outcomes.set_untested(self.night, self.untested)
         self.unshrunk = list[tuple[Job, Answer]]()
         """The failures that the interrupted command has not shrunk yet."""
@@ -109,7 +109,7 @@ class Campaign:
             if row.job in jobs and row.folder and small_runs.is_unshrunk(folder):
                 found = Answer(verdict=row.verdict, message=row.message, folder=str(folder), again=row.again)
                 self.unshrunk.append((jobs[row.job], found))
-        for key in self.outcomes.done(self.night):
+        for key in self.outcomes.list_done_jobs(self.night):
             jobs.pop(key, None)
         self.left = len(jobs)
         """The number of jobs that can run, but have no result yet."""

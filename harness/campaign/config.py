@@ -223,7 +223,7 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
         if (jobs := jobs + count * len(seeds)) > JOBS_MAX:
             raise UsageError(f"{source} has more than {JOBS_MAX} jobs, which is the limit: use fewer seeds")
         missing: dict[str, str] = {}
-        defaults = _merged([file.defaults, part.defaults], source)
+        defaults = _merge_settings([file.defaults, part.defaults], source)
         configurations = [*dict.fromkeys(_configurations(axis, defaults, source, own, missing))]
         in_containers = any(c.world == "docker" for c in configurations)
         if part.optional and in_containers and (reason := regression.unavailable("docker")):
@@ -236,13 +236,13 @@ def _axes(part: _Part, source: str) -> list[list[dict[str, Any]]]:
     """Returns the settings that a part combines: a list with its workloads, a list with its systems, and so on."""
     written = part.settings or {}
     return [
-        _named("preset", part.presets, "standard", source),
-        _named("system", part.systems, "", source),
-        _named("workload", part.workloads, "", source),
-        _named("nemesis", part.nemeses, "", source),
-        _named("world", part.worlds, "", source),
+        _expand_names("preset", part.presets, "standard", source),
+        _expand_names("system", part.systems, "", source),
+        _expand_names("workload", part.workloads, "", source),
+        _expand_names("nemesis", part.nemeses, "", source),
+        _expand_names("world", part.worlds, "", source),
         written if isinstance(written, list) else [written],
-        _named("mutant", part.mutants, "all", source),
+        _expand_names("mutant", part.mutants, "all", source),
     ]
 
 
@@ -255,7 +255,7 @@ def _configurations(
 ) -> Iterator[Settings]:
     """Yields the settings for each combination of values in `axes`. Puts systems without a driver into `missing`."""
     for choice in itertools.product(*axes):
-        chosen = _merged([defaults, *choice], source)
+        chosen = _merge_settings([defaults, *choice], source)
         for key in ("seed", "runs", "leave_running"):
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
@@ -270,7 +270,7 @@ def _configurations(
             missing[chosen["system"]] = str(problem)
 
 
-def _merged(written: Iterable[Mapping[str, Any]], source: str) -> dict[str, Any]:
+def _merge_settings(written: Iterable[Mapping[str, Any]], source: str) -> dict[str, Any]:
     """Merges several groups of settings from the file. Later groups take precedence. The options of the system are merged one
     by one, so a later group replaces only the options that it names."""
     chosen: dict[str, Any] = {}
@@ -299,7 +299,7 @@ def _known_options(system: str, world: str) -> set[str]:
     return {name for name, _ in fitting(options.items(), system, world)}
 
 
-def _named(kind: str, value: object, all_of_them: str, source: str) -> list[dict[str, Any]]:
+def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> list[dict[str, Any]]:
     """Returns one setting for each name in `value`, such as [{'workload': 'cart'}, {'workload': 'set'}].
 
     `all_of_them` is a word that users can write instead of all known names, such as `standard` for all presets. It

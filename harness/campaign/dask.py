@@ -60,7 +60,7 @@ class Machines(NamedTuple):
 
 
 @contextmanager
-def connected(address: str | None, tell: Callable[[str], None]) -> Generator[Machines]:
+def connect_machines(address: str | None, tell: Callable[[str], None]) -> Generator[Machines]:
     """Yields the machines of the Dask cluster at `address`. If there is no address, yields this machine.
 
     `tell` receives messages for the user. Raises UsageError if the cluster cannot be used.
@@ -176,7 +176,7 @@ class Cluster(Scheduler):
         try:
             there = _threads(self.client)
         except (OSError, CancelledError):
-            raise self.lost() from None
+            raise self.build_lost_error() from None
         for future in [future for future, slot in self.busy.items() if slot.worker not in there]:
             yield from self.lose(self.busy.pop(future))
         self.refused = {address: why for address, why in self.refused.items() if address in there}
@@ -194,7 +194,7 @@ class Cluster(Scheduler):
             self.waited = True
             self.tell(f"{self.address} has no worker yet: {self.remedy}")
 
-    def lost(self) -> ClusterLost:
+    def build_lost_error(self) -> ClusterLost:
         return ClusterLost(f"the Dask scheduler {self.address} does not answer: restart it and its workers")
 
     def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
@@ -226,7 +226,7 @@ class Cluster(Scheduler):
         try:
             reply = future.result()
         except (Exception, CancelledError) as problem:
-            yield from self.broken(slot, problem)
+            yield from self.give_up_batch(slot, problem)
             return
         answers: list[Answer] = []
         if isinstance(reply, str):
@@ -243,12 +243,12 @@ class Cluster(Scheduler):
         yield from self.accept(slot, answers)
         self.free = [slot for slot in self.free if slot.worker in self.workers]
 
-    def broken(self, slot: Slot, problem: BaseException) -> Iterator[JobResult]:
+    def give_up_batch(self, slot: Slot, problem: BaseException) -> Iterator[JobResult]:
         """Gives no more jobs to the worker of a failed batch, and queues the batch's jobs again. Raises ClusterLost if
         the cluster cannot be used.
         """
         if self.client.status != "running":
-            raise self.lost()
+            raise self.build_lost_error()
         if "deserialization of the task graph" in str(problem):
             raise ClusterLost(
                 f"the Dask scheduler {self.address} cannot import sunder: install the same version there, then restart it"

@@ -29,13 +29,15 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
     """
     for bug in outcomes.bugs(night).values():
         if bug.excused and not search.since:  # only an earlier night was compared with a branch
-            outcomes.assign(night, _judged(bug, UNKNOWN), [])
+            outcomes.assign(night, _copy_comparison(bug, UNKNOWN), [])
     others: defaultdict[str, list[tuple[Cause, Shape]]] = defaultdict(list)
     assigned: set[tuple[str, tuple[int, int]]] = set()
     known = outcomes.bugs(night)
     commits = [bug.commit for bug in known.values() if bug.commit and bug.commit.author and not search.since]
     untraced = [finding for finding in outcomes.findings(night) if not _is_traced(finding, known)]
-    tracer = Tracer(untraced, commits, search, outcomes.unknown(night), outcomes.simulated(night))
+    tracer = Tracer(
+        untraced, commits, search, outcomes.find_unknown_jobs(night), outcomes.find_simulated_jobs(night)
+    )
     with closing(tracer.causes(folder)) as found:
         for shape, cause in found:
             for commit in cause.commits:
@@ -64,7 +66,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
         for fingerprint, members in others.items()
     }
     if search.since:
-        described |= _compared(tracer, described, others)
+        described |= _compare_with_main(tracer, described, others)
     group_alike(outcomes, night, described)
     for bug in outcomes.bugs(night).values():
         search.tell(f"checking whether {bug.id} is gone")
@@ -75,7 +77,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
             outcomes.assign(night, msgspec.structs.replace(bug, unconfirmed=gone is None), [])
 
 
-def _compared(
+def _compare_with_main(
     tracer: Tracer, described: Mapping[str, Bug], searched: Mapping[str, Sequence[tuple[Cause, Shape]]]
 ) -> dict[str, Bug]:
     """Returns a bug for each fingerprint in the simulator, which says whether the main branch has these failures too."""
@@ -86,11 +88,11 @@ def _compared(
         name = finding.fingerprint
         if name not in found and finding.job in tracer.simulated and (name in searched or doubts):
             bug = described.get(name) or _from_finding(name, tracer.findings)
-            found[name] = _judged(bug, tracer.compared(name, searched.get(name, ())))
+            found[name] = _copy_comparison(bug, tracer.compare_with_main(name, searched.get(name, ())))
     return found
 
 
-def _judged(bug: Bug, like: Bug | Cause) -> Bug:
+def _copy_comparison(bug: Bug, like: Bug | Cause) -> Bug:
     """Returns the bug with the result of a comparison with the main branch."""
     return msgspec.structs.replace(bug, inherited=like.inherited, undecided=like.undecided)
 
@@ -161,7 +163,7 @@ def group_alike(
     alike: defaultdict[str, Counter[str]] = defaultdict(Counter)
     shown: defaultdict[tuple[int, int], set[str]] = defaultdict(set)
     rest: defaultdict[str, list[Finding]] = defaultdict(list)
-    for finding in [*outcomes.findings(night), *(outcomes.missed(night) if complete else [])]:
+    for finding in [*outcomes.findings(night), *(outcomes.find_missed_jobs(night) if complete else [])]:
         if finding.bug is not None and _is_traced(finding, known):
             alike[finding.fingerprint][finding.bug] += 1
             shown[finding.job].add(finding.bug)
@@ -173,7 +175,7 @@ def group_alike(
         # Keep the result of an earlier search for the cause of these failures.
         earlier = untraced.get(fingerprint) or known.get(members[0].bug or "")
         was_searched = fingerprint in untraced or (not untraced and earlier is not None and bool(earlier.run))
-        described = _judged(_from_finding(fingerprint, members), earlier or UNKNOWN)
+        described = _copy_comparison(_from_finding(fingerprint, members), earlier or UNKNOWN)
         together = Counter(
             bug
             for finding in members
@@ -187,7 +189,7 @@ def group_alike(
         near = [bug for bug in near if known[bug].commit or not results.is_alarm(fingerprint)]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
-        known[name] = _judged(bug, described) if name == fingerprint else bug
+        known[name] = _copy_comparison(bug, described) if name == fingerprint else bug
         outcomes.assign(night, known[name], members)
         for finding in members:
             shown[finding.job].add(name)

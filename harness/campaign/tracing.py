@@ -138,7 +138,7 @@ class Tracer:
         yield from self._causes(small, pool)
         later = [shape for shape in shapes if shape not in small and self._can_wait(shape)]
         yield from self._causes([s for s in shapes if s not in small and s not in later], pool)
-        yield from self._hidden(folder, runs, pool)
+        yield from self._find_hidden_bugs(folder, runs, pool)
         yield from ((shape, UNKNOWN) for shape in later if not self._belongs(shape))
 
     def _of_branch(
@@ -155,7 +155,7 @@ class Tracer:
         if not any(before.is_lower_than(now) for before, now in self.rates.values()):
             self.behind = True
             list(self._causes(shapes, pool))
-            yield from self._hidden(folder, runs, pool)
+            yield from self._find_hidden_bugs(folder, runs, pool)
 
     def _compare(self, folder: Path) -> None:
         """Runs the jobs of the failing configurations on the commit where the branch began, and fills `rates`.
@@ -169,7 +169,7 @@ class Tracer:
         every = (Finding("", c, seed, "", examples[c], None) for c, seed in self.simulated if c in examples)
         jobs = {
             Job(msgspec.structs.replace(job.settings, reseed=())): finding.job
-            for job, finding in islice(_simulated(every), JOBS_MAX)
+            for job, finding in islice(_select_simulated_failures(every), JOBS_MAX)
         }
         self.search.tell(f"running {len(jobs)} jobs on the main branch")
         with self._copy() as copies:
@@ -184,7 +184,7 @@ class Tracer:
                     is_late=lambda: not self.search.go_on(),
                 )
                 shown: dict[tuple[int, int], tuple[str, ...]] = {}
-                old = versions.prepared(self.search.since, ())
+                old = versions.check_out(self.search.since, ())
                 with suppress(subprocess.CalledProcessError, ClusterLost), old, closing(running):
                     for result in running:
                         if result.verdict is not Valid.HARNESS_ERROR:
@@ -195,7 +195,7 @@ class Tracer:
                     self.rates = {f: (Rate(before[f], len(shown)), Rate(now[f], len(shown))) for f in now}
                     return
 
-    def compared(self, fingerprint: str, searched: Sequence[tuple[Cause, Shape]]) -> Cause:
+    def compare_with_main(self, fingerprint: str, searched: Sequence[tuple[Cause, Shape]]) -> Cause:
         """Decides whether the main branch has the failures with this fingerprint, for which no commit was found.
 
         `searched` has the result of the search for each shrunk run that shows them.
@@ -237,7 +237,9 @@ class Tracer:
         finally:
             self.copies.put(versions)
 
-    def _hidden(self, folder: Path, runs: Path, pool: ThreadPoolExecutor) -> Iterator[tuple[Shape, Cause]]:
+    def _find_hidden_bugs(
+        self, folder: Path, runs: Path, pool: ThreadPoolExecutor
+    ) -> Iterator[tuple[Shape, Cause]]:
         """Searches for bugs that are hidden by the bugs found so far. `runs` is a temporary folder."""
         failed = [
             finding._replace(run=str(folder / run_name(finding.run)))
@@ -336,7 +338,7 @@ class Tracer:
             return []
         self.left_out |= found
         self.suspects.clear()  # what remains has another cause
-        jobs = dict(islice(_simulated(failed), JOBS_MAX))
+        jobs = dict(islice(_select_simulated_failures(failed), JOBS_MAX))
         self.search.tell(f"running {len(jobs)} jobs again without {', '.join(c.id for c in self.left_out)}")
         remaining: list[Finding] = []
         with self._copy() as copies:
@@ -350,7 +352,7 @@ class Tracer:
                 go_on=self.search.go_on,
                 is_late=lambda: not self.search.go_on(),
             )
-            without = versions.prepared(versions.latest, [commit.id for commit in self.left_out])
+            without = versions.check_out(versions.latest, [commit.id for commit in self.left_out])
             # The changes of one commit may conflict with those of another.
             with suppress(subprocess.CalledProcessError, ClusterLost), without, closing(running):
                 for result in running:
@@ -367,7 +369,7 @@ def _is_simulated(run: Path) -> bool:
     return results.read_run(run).settings.world == "sim"
 
 
-def _simulated(failed: Iterable[Finding]) -> Iterator[tuple[Job, Finding]]:
+def _select_simulated_failures(failed: Iterable[Finding]) -> Iterator[tuple[Job, Finding]]:
     """Yields the failed jobs that ran in the simulator, each with one of its failures. Sorts the jobs by seed, so
     that the first ones have different configurations.
     """

@@ -163,14 +163,14 @@ class Versions:
         if key not in self._known and self.go_on():
             replay = self.search.replay or repeats
             try:
-                with self.prepared(commit, without):
+                with self.check_out(commit, without):
                     self._known[key] = replay(run, self.variables, times, self.search.own, self.go_on)
             except subprocess.CalledProcessError:
                 self._known[key] = None
         return self._known.get(key)
 
     @contextmanager
-    def prepared(self, commit: str, without: Sequence[str]) -> Generator[None]:
+    def check_out(self, commit: str, without: Sequence[str]) -> Generator[None]:
         """Checks out a commit in the copy, and takes out the changes of the commits in `without`. Inside the `with`
         block, child processes use this code if their environment contains `variables`.
 
@@ -253,7 +253,10 @@ class Versions:
 
         removed: list[str] = []
         between = ""
-        while len(removed) < CAUSES_MAX and (found := self._introduced(run, removed, times)) is not None:
+        while (
+            len(removed) < CAUSES_MAX
+            and (found := self._find_introducing_commit(run, removed, times)) is not None
+        ):
             good, bad = found
             between = between or "..".join(
                 self.git("rev-parse", "--short", c) for c in (good, bad or self.latest)
@@ -286,7 +289,9 @@ class Versions:
             for line in self.git("patch-id", "--stable", text=f"{self.git(*words)}\n").splitlines()
         }
 
-    def _introduced(self, run: Path, without: Sequence[str], times: int) -> tuple[str, str | None] | None:
+    def _find_introducing_commit(
+        self, run: Path, without: Sequence[str], times: int
+    ) -> tuple[str, str | None] | None:
         """Returns a commit on which the run passes, and the later commit that introduced the failure.
 
         The second commit is None if several commits remain possible. Returns None instead of the pair if the run passes

@@ -132,8 +132,8 @@ def work(
     except Exception:
         error = traceback.format_exc()
     # After a harness error, don't measure outages, because they may not be the database's fault.
-    cost = None if outcome.verdict is Valid.HARNESS_ERROR else costs.measured(outcome.verdicts)
-    agreed = None if outcome.verdict is Valid.HARNESS_ERROR else agreement.measured(outcome.verdicts)
+    cost = None if outcome.verdict is Valid.HARNESS_ERROR else costs.read_costs(outcome.verdicts)
+    agreed = None if outcome.verdict is Valid.HARNESS_ERROR else agreement.read_agreement(outcome.verdicts)
     return Answer(
         verdict=outcome.verdict,
         message=f"{outcome.message} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"

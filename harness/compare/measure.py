@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import faults_without_effect, struck
+from sunder.checkers.health.faults import faults_without_effect, find_strike
 from sunder.harness.systems.driver import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
 from sunder.workloads.set import KEY
@@ -151,7 +151,7 @@ def too_busy(history: History) -> str:
     nothing about the effect of faults.
     """
     before = _before_faults(history)
-    answered = sum(map(_answered, before))
+    answered = sum(map(_is_answered, before))
     if 4 * answered >= len(before):
         return ""
     return f"only {answered} of {len(before)} requests got an answer before the first fault: this machine is too busy"
@@ -166,14 +166,14 @@ def partition(history: History) -> Partition:
     history = _before_next_fault(history, cut.end_ns)
     kept = _final_elements(history)
     small, large = (_side(history, cut, nodes, kept) for nodes in sides(cut.fault, history.header.nodes))
-    added = [*_acknowledged(history)]
+    added = [*_select_acknowledged_adds(history)]
     stale = [*_stale_reads(history, kept)]
     late = [
         read_ns - cut.end_ns
         for read_ns, behind_ns in stale
         if read_ns - behind_ns < cut.end_ns < read_ns  # the read missed a write from before the heal
     ]
-    requests = [op for op in _requests(history) if _answered(op)]
+    requests = [op for op in _requests(history) if _is_answered(op)]
     later = [op for op in history.client if op.f in ("get", "put") and op.invoke.time >= cut.start_ns]
     before, during, after = (
         _median_ms(requests, *span)
@@ -184,10 +184,10 @@ def partition(history: History) -> Partition:
         end_seconds=cut.end_ns / 1e9,
         small=small,
         large=large,
-        lost_writes=_lost(added, kept),
-        lost_outside=_lost([add for add in added if not cut.contains(add.end_ns)], kept),
+        lost_writes=_count_lost(added, kept),
+        lost_outside=_count_lost([add for add in added if not cut.contains(add.end_ns)], kept),
         merges=sum(op.type == "ok" and len(op.value) > 1 for op in later if op.f == "get"),
-        retries=sum(map(_refused, later)),
+        retries=sum(map(_is_refused, later)),
         stale_reads=_count_reads(history, kept, cut.start_ns),
         stale_seconds=max((behind_ns for _, behind_ns in stale), default=0) / 1e9,
         agreed_after_seconds=max(late, default=0) / 1e9,
@@ -200,7 +200,7 @@ def death(history: History) -> Death:
     killed_ns = window(history, "kill").start_ns
     last_ns = max(op.invoke.time for op in _requests(history))
     reads = _count_reads(history, _final_elements(history), killed_ns)
-    return Death(_pause(_acknowledged(history), killed_ns, last_ns), reads)
+    return Death(_pause(_select_acknowledged_adds(history), killed_ns, last_ns), reads)
 
 
 def wrong_clock(history: History) -> WrongClock:
@@ -210,7 +210,7 @@ def wrong_clock(history: History) -> WrongClock:
     `get` returned nothing but values of writes that had ended before this write began.
     """
     wrong, kept = window(history, "clock"), _final_elements(history)
-    during = [add for add in _acknowledged(history) if wrong.contains(add.end_ns)]
+    during = [add for add in _select_acknowledged_adds(history) if wrong.contains(add.end_ns)]
     puts = {put.invoke.value: put for put in history.select("put")}
     gets = [*history.select("get", where=lambda get: get.type == "ok")]
 
@@ -222,8 +222,8 @@ def wrong_clock(history: History) -> WrongClock:
     return WrongClock(
         lost_writes=Part(len(during), len(replaced)),
         stale_reads=_count_reads(history, kept, wrong.start_ns, wrong.end_ns),
-        failed=_failed([op for op in _requests(history) if wrong.contains(op.invoke.time)]),
-        failed_before=_failed(_before_faults(history)),
+        failed=_count_failed([op for op in _requests(history) if wrong.contains(op.invoke.time)]),
+        failed_before=_count_failed(_before_faults(history)),
     )
 
 
@@ -242,7 +242,7 @@ def _alone(history: History, adds: Iterable[Operation], kept: frozenset[Any]) ->
             yield add
 
 
-def _lost(added: list[Operation], kept: frozenset[Any]) -> Part:
+def _count_lost(added: list[Operation], kept: frozenset[Any]) -> Part:
     return Part(len(added), sum(add.value not in kept for add in added))
 
 
@@ -255,7 +255,10 @@ def window(history: History, family: str) -> Window:
     if why := faults_without_effect(history).get(fault.index):
         raise Unmeasured(f"the {family} had no effect: {why}")
     heals = (op for op in own if op.index > fault.index and op.invoke.meta.get("heal"))
-    begun, ended = struck(history, fault), next(filter(None, (struck(history, op) for op in heals)), None)
+    begun, ended = (
+        find_strike(history, fault),
+        next(filter(None, (find_strike(history, op) for op in heals)), None),
+    )
     assert begun is not None, fault
     return Window(fault, begun[1], ended[1] if ended else history.last_ns)
 
@@ -274,7 +277,7 @@ def _side(history: History, cut: Window, nodes: tuple[str, ...], kept: frozenset
     seconds = [Second()] * (max(op.invoke.time for op in _requests(history)) // SECOND_NS + 1)
     for op in requests:
         last = min(op.end_ns // SECOND_NS, len(seconds) - 1)
-        if _answered(op):
+        if _is_answered(op):
             wrote = op.f == "add" and op.type == "ok"
             seconds[last] += Second(1, 1, wrote, wrote and op.value not in kept)
             continue
@@ -283,8 +286,8 @@ def _side(history: History, cut: Window, nodes: tuple[str, ...], kept: frozenset
             seconds[second] += Second(requests=1)
     return Side(
         nodes=nodes,
-        answered=Part(len(during), sum(_answered(op) and cut.contains(op.end_ns) for op in during)),
-        pause=_pause(filter(_answered, requests), cut.start_ns, cut.end_ns),
+        answered=Part(len(during), sum(_is_answered(op) and cut.contains(op.end_ns) for op in during)),
+        pause=_pause(filter(_is_answered, requests), cut.start_ns, cut.end_ns),
         seconds=tuple(seconds),
     )
 
@@ -307,7 +310,7 @@ def _requests(history: History) -> Iterator[Operation]:
     return (op for op in history.client if op.parent is None and op.index < end)
 
 
-def _acknowledged(history: History) -> Iterator[Operation]:
+def _select_acknowledged_adds(history: History) -> Iterator[Operation]:
     return history.select("add", where=lambda op: op.key == KEY and op.type == "ok")
 
 
@@ -333,7 +336,7 @@ def _stale_reads(history: History, kept: frozenset[Any]) -> Iterator[tuple[int, 
     Yields the time of each such read, and the age of the oldest write that it missed. If the database loses writes,
     ignores writes that were concurrent with another one, because the other write may have hidden them for a while.
     """
-    acknowledged = [*_acknowledged(history)]
+    acknowledged = [*_select_acknowledged_adds(history)]
     there = [add for add in acknowledged if add.value in kept]
     certain = there if len(there) == len(acknowledged) else _alone(history, there, kept)
     added = [(add.end, add.end_ns, add.value) for add in certain]
@@ -349,16 +352,16 @@ def _before_faults(history: History) -> list[Operation]:
     return [op for op in _requests(history) if op.index < first]
 
 
-def _failed(requests: list[Operation]) -> Part:
+def _count_failed(requests: list[Operation]) -> Part:
     return Part(len(requests), sum(op.type != "ok" for op in requests))
 
 
-def _answered(op: Operation) -> bool:
+def _is_answered(op: Operation) -> bool:
     """Returns whether the database answered. A refusal to replace a value also counts as an answer."""
-    return op.type == "ok" or _refused(op)
+    return op.type == "ok" or _is_refused(op)
 
 
-def _refused(op: Operation) -> bool:
+def _is_refused(op: Operation) -> bool:
     return op.complete is not None and UNCHANGED in (op.complete.error or "")
 
 

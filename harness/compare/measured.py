@@ -94,7 +94,7 @@ def row(design: Design, run: results.Saved | str) -> Row:
         return Row(design=design, partition=run, death=run, clock=run)
     history = journal.read_journal(run.folder / run_files.HISTORY)
 
-    def seen(family: str, measurement: Callable[[History], T]) -> T | str:
+    def measure_family(family: str, measurement: Callable[[History], T]) -> T | str:
         if why := SYSTEMS[design.system].excluded_faults.get(family):
             return why if design.replicated else NO_REPLICAS
         try:
@@ -105,9 +105,9 @@ def row(design: Design, run: results.Saved | str) -> Row:
     return Row(
         design=design,
         run=run.folder,
-        partition=seen("partition", measure.partition),
-        death=seen("kill", measure.death),
-        clock=seen("clock", measure.wrong_clock),
+        partition=measure_family("partition", measure.partition),
+        death=measure_family("kill", measure.death),
+        clock=measure_family("clock", measure.wrong_clock),
     )
 
 
@@ -140,10 +140,10 @@ def _losses(when: str, losses: Mapping[str, int]) -> list[str]:
 
 def gives_up(p: Partition) -> tuple[str, str]:
     """Returns two short sentences about a measured partition: what the design gives up, and what happened to the writes."""
-    return _given_up(p), _fate(p)
+    return _describe_trade_off(p), _fate(p)
 
 
-def _given_up(p: Partition) -> str:
+def _describe_trade_off(p: Partition) -> str:
     match p.small.pause.answers, p.large.pause.answers:
         case True, True if p.lost_writes.found:
             return "Gives up writes: both sides answer."

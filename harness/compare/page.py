@@ -109,12 +109,12 @@ def _name(row: Row) -> Markup:
 def _cells(row: Row, folder: Path) -> Iterator[Markup]:
     """Yields the cells of a row. A measurement links to the report of its run."""
 
-    def seen(measured: T | str, facts: Callable[[T], Iterable[Fact]]) -> Markup:
+    def render_measurement(measured: T | str, facts: Callable[[T], Iterable[Fact]]) -> Markup:
         if isinstance(measured, str):
             return el("li", f"not measured: {measured}", class_="missing") if row.is_measured else join()
-        return join(*map(shown, facts(measured)))
+        return join(*map(render_fact, facts(measured)))
 
-    def shown(fact: Fact) -> Markup:
+    def render_fact(fact: Fact) -> Markup:
         assert row.run is not None, row
         verdict = el("b", fact.verdict, class_="loss" if fact.is_loss else None)
         link = el("a", verdict, href=os.path.relpath(row.run / REPORT, folder)) if fact.verdict else None
@@ -123,20 +123,22 @@ def _cells(row: Row, folder: Path) -> Iterator[Markup]:
     claims = row.design.claims
     yield _cell(
         claims.availability,
-        seen(row.split, _answers),
-        seen(row.death, _writes_after_death),
-        seen(row.clock, _failures_with_wrong_clock),
+        render_measurement(row.split, _answers),
+        render_measurement(row.death, _writes_after_death),
+        render_measurement(row.clock, _failures_with_wrong_clock),
     )
     yield _cell(
-        claims.conflicts, seen(row.partition, partial(_conflicts, row.design)), seen(row.clock, _replaced)
+        claims.conflicts,
+        render_measurement(row.partition, partial(_conflicts, row.design)),
+        render_measurement(row.clock, _list_clock_facts),
     )
     yield _cell(
         claims.consistency,
-        seen(row.split, _staleness),
-        seen(row.death, _stale_after("Dead node")),
-        seen(row.clock, _stale_after("Wrong clock")),
+        render_measurement(row.split, _staleness),
+        render_measurement(row.death, _stale_after("Dead node")),
+        render_measurement(row.clock, _stale_after("Wrong clock")),
     )
-    yield _cell("", seen(row.partition, _latency))
+    yield _cell("", render_measurement(row.partition, _latency))
     yield _cell(claims.other)
 
 
@@ -182,7 +184,7 @@ def _conflicts(design: Design, p: Partition) -> Iterable[Fact]:
         yield Fact("Clients must repeat updates", f"{p.retries:,} times, because another client was faster")
 
 
-def _replaced(clock: WrongClock) -> Iterable[Fact]:
+def _list_clock_facts(clock: WrongClock) -> Iterable[Fact]:
     yield _number("Wrong clock", "lost", "write", clock.lost_writes)
 
 

@@ -69,7 +69,7 @@ FAULTS = (
 )
 
 
-def named(names: tuple[str, ...]) -> tuple[Design, ...]:
+def select_designs(names: tuple[str, ...]) -> tuple[Design, ...]:
     """Returns the designs with these names, or all designs if there are no names. The name of a system is also accepted."""
     if not names:
         return DESIGNS

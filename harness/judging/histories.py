@@ -17,7 +17,7 @@ from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
-from sunder.checkers.verdict import Valid, Verdict, guaranteed
+from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
 from sunder.harness.config.problems import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -247,7 +247,7 @@ def _at_level(found: Reading, level: str) -> Reading:
         raise UsageError(
             f"{level} is not an isolation level for transactions: use one of {', '.join(levels.LEVELS)}"
         )
-    guarantee = levels.guaranteed(found.history)
+    guarantee = levels.read_guarantee(found.history)
     if not guarantee.timed and level in levels.NEED_TIMES:
         raise UsageError(
             f"the history does not say when transactions began and ended, so {level} cannot be judged: choose a weaker level"
@@ -271,7 +271,9 @@ def _at_consistency(found: Reading, level: str) -> Reading:
         raise UsageError(
             f"the history has no object that can be judged at the level {level}: leave out --isolation"
         )
-    parameters = {name: {**guaranteed(found.history, name), "consistency": level} for name in judged}
+    parameters = {
+        name: {**get_guarantee_options(found.history, name), "consistency": level} for name in judged
+    }
     history = _with_guarantees(found.history, {**guarantees, **parameters})
     if ambiguity := found.ambiguity:
         ambiguity = msgspec.structs.replace(ambiguity, other=_at_consistency(ambiguity.other, level))

@@ -117,7 +117,7 @@ def histories_within(path: Path) -> Contents:
         files = [each for each in entries if not (folder / each).is_symlink()]
         links += len(entries) - len(files)
         candidates = [folder / each for each in sorted(files) if _strip_suffix(each) != JEPSEN_RESULTS]
-        histories = [file for file in candidates if catalog.recognised(head_of(file))]
+        histories = [file for file in candidates if catalog.is_recognised(head_of(file))]
         found += histories
         if not histories:
             without[folder] = set(map(_strip_suffix, files))

@@ -148,7 +148,7 @@ def _needed(history: History) -> list[str]:
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
     measuring = [*header.checkers] or [*_suited(header), *["outages"] * bool(header.families)]
     # The simulator records an invariant of the store only if it was broken.
-    broken = ["invariants"] if not header.checkers and history.observed("invariant") else []
+    broken = ["invariants"] if not header.checkers and history.select_observations("invariant") else []
     return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]
 
 

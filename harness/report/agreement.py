@@ -16,7 +16,7 @@ LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124
 """The edges of the area in which the curve is drawn."""
 
 
-def measured(verdicts: Iterable[Verdict]) -> Agreement | None:
+def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
     """Returns the convergence time. Returns None if the replicas were not compared, or if the checker did not run."""
     evidence = next((v.evidence.get("agreement") for v in verdicts if v.checker == "convergence"), None)
     try:

@@ -89,11 +89,11 @@ def of_operations(operations: Sequence[Operation]) -> ClientOperations:
         answered_ns=_ints(-1 if o.complete is None else o.complete.time for o in ordered),
         type=_ints(OPEN if o.complete is None else TYPES.index(o.type) for o in ordered),
         depth=_depths_of(_ints(-1 if o.parent is None else places.get(o.parent, -1) for o in ordered)),
-        f=named(o.f for o in ordered),
-        key=named(None if o.key is None else key_word(o.key) for o in ordered),
-        error=named(_error(o) for o in ordered),
-        node=named(o.node for o in ordered),
-        process=named(o.process for o in ordered),
+        f=build_named_column(o.f for o in ordered),
+        key=build_named_column(None if o.key is None else key_word(o.key) for o in ordered),
+        error=build_named_column(_error(o) for o in ordered),
+        node=build_named_column(o.node for o in ordered),
+        process=build_named_column(o.process for o in ordered),
         operation=ordered.__getitem__,
     )
 
@@ -122,7 +122,7 @@ def of_columns(history: History, table: Columns) -> ClientOperations:
     )
 
 
-def named(names: Iterable[Any]) -> Named:
+def build_named_column(names: Iterable[Any]) -> Named:
     """Converts a list with one value per row to a column."""
     known: dict[Any, int] = {}
     codes = _ints(known.setdefault(name, len(known)) for name in names)
@@ -231,7 +231,7 @@ def pack_operations(
     words: dict[str, list[str | None]] = {}
     coded: dict[str, Ints] = {}
     for name, column in {"f": rows.f, "key": rows.key, "error": rows.error, "node": rows.node}.items():
-        coded[name], words[name] = _shown(column)
+        coded[name], words[name] = _format_column(column)
     took_ns = np.where(rows.type == OPEN, 0, np.maximum(0, rows.answered_ns - rows.asked_ns))
     wanted = [i for i, word in enumerate(words["key"]) if word in keys]
     return {
@@ -272,7 +272,7 @@ def _steps(values: Ints) -> list[int]:
     return np.diff(values, prepend=0).tolist()
 
 
-def _shown(column: Named) -> tuple[Ints, list[str | None]]:
+def _format_column(column: Named) -> tuple[Ints, list[str | None]]:
     """Converts the values of a column to text. All values after the first WORDS_MAX become `…`."""
     words = [None if name is None else str(name) for name in column.names[:WORDS_MAX]]
     return np.minimum(column.codes, WORDS_MAX), [

@@ -21,7 +21,7 @@ class Costs(msgspec.Struct, frozen=True, kw_only=True):
     p99_ms_before: float | None
 
 
-def measured(verdicts: Iterable[Verdict]) -> Costs | None:
+def read_costs(verdicts: Iterable[Verdict]) -> Costs | None:
     """Returns the measured costs. Returns None if no fault took effect, or if the checker did not run."""
     evidence = dict[str, Any]()
     for verdict in verdicts:

@@ -10,7 +10,7 @@ from sunder.harness.config.problems import duration_seconds
 from sunder.history.history import History, Malformed
 
 
-def unproved(
+def list_unproved(
     obligations: Sequence[Obligation], verdicts: Sequence[Verdict], headline: str
 ) -> Iterator[tuple[str, str]]:
     """Yields what is open, waived, or seen and not judged, as (word, text). Does not repeat what the headline says."""

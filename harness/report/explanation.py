@@ -26,7 +26,7 @@ class FoundAnomaly(msgspec.Struct, frozen=True):
         measured = "" if self.verdict.judged else " (measured only)"
         return f"{self.verdict.checker}/{self.anomaly.kind}{measured}: {self.anomaly.message}"
 
-    def explained(self) -> list[str]:
+    def explain_steps(self) -> list[str]:
         """Describes the anomaly operation by operation, and the faults at that time.
 
         Finds out first which operations the proof needs, unless the checker already did this.
@@ -56,7 +56,7 @@ def explain_worst(
 
     Returns a list of lines. Leaves out what the `headline` already says.
     """
-    unproved = [f"{word}: {text}" for word, text in coverage.unproved(obligations, verdicts, headline)]
+    unproved = [f"{word}: {text}" for word, text in coverage.list_unproved(obligations, verdicts, headline)]
     return [*kinds_found(verdicts, headline), *_worst(verdicts, history, headline), *unproved]
 
 

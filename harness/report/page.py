@@ -24,7 +24,7 @@ from sunder.harness.report.parts import (
 )
 from sunder.harness.report.results import Results
 from sunder.harness.report.run_data import RunData
-from sunder.harness.report.wording import count, duration, listed, mapping, plain, seconds
+from sunder.harness.report.wording import count, duration, join_items, mapping, plain, seconds
 from sunder.harness.run import log_lines
 from sunder.harness.worlds.samples import Sample
 from sunder.history.history import History, Operation
@@ -78,8 +78,8 @@ def render(
             run.faults,
             history.header.families,
             faults_not_injected(history),
-            costs.cost_table(cost) if (cost := costs.measured(verdicts)) else None,
-            agreement.chart(time) if (time := agreement.measured(verdicts)) else None,
+            costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
+            agreement.chart(time) if (time := agreement.read_agreement(verdicts)) else None,
         ),
         "Obligations": sections.obligations(results.obligations),
         "Checkers": sections.checkers(verdicts),
@@ -144,9 +144,9 @@ def _verdict(
         "operations": f"{int(run.clients.top_level.sum()):,}",
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, results.obligations, results.results),
-        "down": costs.in_words(cost) if (cost := costs.measured(results.results)) else None,
+        "down": costs.in_words(cost) if (cost := costs.read_costs(results.results)) else None,
         "replicas agreed": agreement.in_words(time)
-        if (time := agreement.measured(results.results))
+        if (time := agreement.read_agreement(results.results))
         else None,
         "planted bug": header.config.get("mutant"),
     }
@@ -167,7 +167,7 @@ def _verdict(
         *(el("p", _capital(f"{summary}."), class_="lead") for summary in summaries),
         *(
             el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."), class_="lead")
-            for word, text in coverage.unproved(results.obligations, results.ordered, results.message)
+            for word, text in coverage.list_unproved(results.obligations, results.ordered, results.message)
         ),
         _repeat(command, header.world, lacks_options=bool(options) and "--option" not in command),
         facts(about),
@@ -224,7 +224,9 @@ def _when(run: RunData, anomaly: Anomaly) -> str:
         when = began if len(proof) > 1 else ""
     after = ", after recovery" if last.index >= run.healed else ""
     faults = [f.label for f in fault_spans.during(run.faults, [*proof.values()], run.healed)]
-    during = f". Faults during that time: {listed(faults, FAULTS_MAX)}" if faults else ". No fault was active"
+    during = (
+        f". Faults during that time: {join_items(faults, FAULTS_MAX)}" if faults else ". No fault was active"
+    )
     if all(o.index >= run.healed for o in proof.values()):
         during = ""  # do not say that no fault was active, because an earlier fault may be the cause
     return f"{when}{seconds(_seen_ns(last))}{after}{during}"

@@ -179,7 +179,7 @@ def write_files(folder: Path, files: Mapping[str, bytes | str]) -> None:
         raise problems[0]
 
 
-def judged(header: Header, decision: Decision) -> Results:
+def build_results(header: Header, decision: Decision) -> Results:
     """Returns the results of a run, as its folder keeps them."""
     return Results(
         verdict=decision.verdict,
@@ -200,7 +200,7 @@ def of(outcome: Outcome) -> Results:
         checks=tuple(outcome.verdicts),
         obligations=outcome.obligations,
     )
-    return judged(outcome.history.header, decision)
+    return build_results(outcome.history.header, decision)
 
 
 def title(folder: Path) -> str:
@@ -255,7 +255,7 @@ def _results(path: Path) -> Results:
 def _content(path: Path, kind: type[T]) -> T:
     """Reads a JSON file. Raises UsageError if it does not contain a value of this type."""
     try:
-        return msgspec.json.decode(limits.stored(path), type=kind)
+        return msgspec.json.decode(limits.read_stored_file(path), type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, OSError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None
 
@@ -280,7 +280,7 @@ def refuse_links(folder: Path) -> None:
 def read_logs(folder: Path) -> dict[str, str]:
     """Reads the log of each node."""
     logs = sorted((folder / run_files.NODES).glob("*.log"))
-    return {path.stem: limits.stored(path).decode("utf-8", "replace") for path in logs}
+    return {path.stem: limits.read_stored_file(path).decode("utf-8", "replace") for path in logs}
 
 
 def repeating(saved: Saved) -> str:

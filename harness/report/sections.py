@@ -56,10 +56,13 @@ def witnesses(run: RunData, shown: Sequence[tuple[Verdict, Anomaly]]) -> Markup:
         number = f"{len(judged)} of {len(judged) + omitted:,}" if omitted else f"{len(judged)}"
         lead = f"{number} anomalies, the worst first. Each consists of a few operations that cannot all be correct."
     not_guaranteed = "These anomalies break no obligation that counts, so they do not affect the verdict."
-    return join(_folded("Witness", lead, judged), _folded("Measured anomalies", not_guaranteed, measured))
+    return join(
+        _fold_anomalies("Witness", lead, judged),
+        _fold_anomalies("Measured anomalies", not_guaranteed, measured),
+    )
 
 
-def _folded(title: str, lead: str, anomalies: Sequence[Markup]) -> Markup:
+def _fold_anomalies(title: str, lead: str, anomalies: Sequence[Markup]) -> Markup:
     if not anomalies:
         return Markup()
     first, rest = anomalies[:ANOMALIES_SHOWN], anomalies[ANOMALIES_SHOWN:]
@@ -171,7 +174,7 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
             return "none"
         return f"{cut(f'{_request(last, teller)} → {teller.result(last)}', OPERATION_MAX)}, at {seconds(last.complete.time)}"
 
-    def stored(node: str) -> str:
+    def describe_stored(node: str) -> str:
         of_node = [o for o in observed if o.node == node]
         if not of_node:
             return "unknown"
@@ -183,7 +186,7 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
         {
             "Node": node,
             f"Last answer about {cut(key, 40)}": answer(node),
-            **({"Stored values": stored(node)} if observed else {}),
+            **({"Stored values": describe_stored(node)} if observed else {}),
         }
         for node in run.history.header.nodes
     )
@@ -359,7 +362,7 @@ def _checker(v: Verdict) -> Markup:
         said = f"This checker decides no obligation, so its result ({v.valid}) does not affect the verdict."
         parts.append(el("p", said, class_="hint"))
     if v.evidence:
-        parts.append(_listed(v.evidence))
+        parts.append(_render_yaml(v.evidence))
     return el(
         "details",
         el(
@@ -383,7 +386,7 @@ class _Dumper(yaml_text.DUMPER):
         return True
 
 
-def _listed(value: Mapping[str, Any]) -> Markup:
+def _render_yaml(value: Mapping[str, Any]) -> Markup:
     """Shows values as YAML, which is easy to read."""
     written = yaml.dump(
         all_printable(msgspec.to_builtins(value)),
@@ -398,4 +401,4 @@ def _listed(value: Mapping[str, Any]) -> Markup:
 def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
     """Shows the settings of the run, the guarantees of the tested system, and the environment."""
     about = {**msgspec.to_builtins(header), "environment": environment}
-    return titled_section("Setup", "", _listed({name: value for name, value in about.items() if value}))
+    return titled_section("Setup", "", _render_yaml({name: value for name, value in about.items() if value}))

@@ -69,10 +69,10 @@ def count(number: int, one: str, many: str | None = None) -> str:
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
-def listed(items: Sequence[str], most: int) -> str:
+def join_items(items: Sequence[str], most: int) -> str:
     """Joins the first `most` items, and says how many more there are.
 
-    >>> listed(["a", "b"], 2), listed(["a", "b", "c"], 2)
+    >>> join_items(["a", "b"], 2), join_items(["a", "b", "c"], 2)
     ('a, b', 'a, b (and 1 more)')
     """
     return ", ".join(items[:most]) + and_more(len(items) - most)

@@ -90,7 +90,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.journal is None or world == "sim" or world == self.settings.world == "vm":
             return self.schedule
-        return pacing.ordered(self.schedule, journals.read_journal(self.journal))
+        return pacing.order_schedule(self.schedule, journals.read_journal(self.journal))
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
         verdicts = self.results.results if self.results is not None else ()
@@ -193,7 +193,11 @@ def _run(run: results.Saved) -> Input:
         configuration.validate(run.settings, elsewhere=True)
     except UsageError as problem:
         raise _with_code(run, problem) from None
-    journal = limits.stored(run.folder / run_files.HISTORY, sys.maxsize) if run.results is not None else None
+    journal = (
+        limits.read_stored_file(run.folder / run_files.HISTORY, sys.maxsize)
+        if run.results is not None
+        else None
+    )
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
@@ -214,7 +218,7 @@ def _history(path: Path) -> Input:
         name=str(path),
         settings=settings_of(schedule),
         schedule=schedule,
-        results=results.judged(history.header, judge(history)),
+        results=results.build_results(history.header, judge(history)),
         journal=path.read_bytes(),
     )
 

@@ -82,7 +82,7 @@ class Attempts:
         Maps the `order` of each operation to a text that says what the history would show without the operation.
         """
         outcome = self.outcome_of(schedule)
-        played = pacing.matched(outcome.schedule, outcome.history) if outcome is not None else None
+        played = pacing.match_schedule(outcome.schedule, outcome.history) if outcome is not None else None
         if outcome is None or played is None:
             return {}
         anomaly = next(
@@ -183,7 +183,7 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
     if not repeats and all(o.f == "txn" for o in mine):
         # Transactions disturb each other only if they overlap. So remove all pauses between them.
         together = msgspec.structs.replace(part(schedule, mine, [], anomaly), end=0)
-        yield pacing.changed(together, lambda event: {"time": 0, "after": ()})
+        yield pacing.change_events(together, lambda event: {"time": 0, "after": ()})
     # Try the operations with one fault at a time. If runs of the same schedule differ, try them without faults instead,
     # because `rounds` then repeats them many times in one run.
     if repeats:
@@ -203,7 +203,7 @@ def _hurried(schedule: Schedule) -> Schedule:
     for event in sorted(schedule.events, key=lambda e: (e.time, e.order)):
         now_ns += min(event.time - before_ns, PAUSE_NS_MAX)
         before_ns, times[event.order] = event.time, now_ns
-    return pacing.changed(schedule, lambda event: {"time": times[event.order]})
+    return pacing.change_events(schedule, lambda event: {"time": times[event.order]})
 
 
 def _minimiser(attempts: Attempts, start: Schedule, total: int, until: float) -> Minimiser:

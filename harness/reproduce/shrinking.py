@@ -296,7 +296,7 @@ def part(
         keys=(anomaly.key,) if isinstance(anomaly.key, str) else schedule.keys,
         end=min(max(e.time for e in (*ops, *faults)) + GUESS_END_NS, schedule.end),
     )
-    return pacing.reconnected(fewer, schedule)
+    return pacing.reconnect_events(fewer, schedule)
 
 
 def constants(schedule: Schedule) -> dict[str, int]:
@@ -319,7 +319,7 @@ def without(schedule: Schedule, gone: Iterable[TimedOp | TimedFault]) -> Schedul
         ops=tuple(o for o in schedule.ops if id(o) not in ids),
         faults=tuple(f for f in schedule.faults if id(f) not in ids),
     )
-    return pacing.reconnected(left, schedule)
+    return pacing.reconnect_events(left, schedule)
 
 
 def _when(event: TimedOp | TimedFault) -> tuple[int, int]:

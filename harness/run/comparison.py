@@ -235,7 +235,7 @@ class Comparison:
         recorder = self._session.recorder
         for node, error in self._errors.items() if with_errors else ():
             asked = recorder.invoke(Op(PROBE, "invoke", "answer", node=node))
-            recorder.complete(asked.completed("fail", error=error))
+            recorder.complete(asked.complete_as("fail", error=error))
         for key in self._keys:
             for node, answer in key.answers.items() if key.differs else ():
                 recorder.observe("answer", answer, key.name, node)

@@ -96,7 +96,7 @@ def shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds
 
 def prepare(settings: Settings, until_seconds: float) -> None:
     """Saves the state of the machine at this time of a run, so that all branches can start from it."""
-    saved.prepared(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
+    saved.prepare_machine(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
 
 
 def _prepared(settings: Settings) -> tuple[Content, bytes]:

@@ -16,7 +16,7 @@ from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.systems.faults import CUSTOM_FAULTS
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
-from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.draw import Draw, shuffle_items
 from sunder.nemeses.fault import (
     FAMILIES,
     FAMILY,
@@ -154,7 +154,7 @@ class _Targets:
 
     def __init__(self, nodes: tuple[str, ...], draw: Draw, number: int, entry: Entry) -> None:
         self.nodes = nodes
-        self.mixed = shuffled(nodes, draw, "faults-file", number)
+        self.mixed = shuffle_items(nodes, draw, "faults-file", number)
         self.entry = entry
 
     def named(self, value: tuple[str, ...]) -> tuple[str, ...]:
@@ -270,8 +270,8 @@ def _blocked(values: dict[str, Any], targets: _Targets) -> tuple[Link, ...]:
         missing = "partition needs a shape, or `between` (groups), or `blocked` (links)"
         raise targets.entry.wrong(unknown("shape", shape, partition.SHAPES) if shape else missing)
     if "nodes" not in values:
-        return partition.shaped(shape, targets.mixed)
-    return partition.shaped(shape, targets.nodes, targets.named(values["nodes"]))
+        return partition.block_links(shape, targets.mixed)
+    return partition.block_links(shape, targets.nodes, targets.named(values["nodes"]))
 
 
 def families(entries: list[Entry]) -> tuple[str, ...]:

@@ -31,7 +31,7 @@ class Inspector:
         except (Refused, Silence) as problem:
             self._recorder.invoke(invocation)
             self._recorder.complete(
-                invocation.completed("fail", error=str(problem) or type(problem).__name__)
+                invocation.complete_as("fail", error=str(problem) or type(problem).__name__)
             )
             return None
         more: dict[str, Any] = {}
@@ -40,7 +40,7 @@ class Inspector:
             more = {"deleted": deleted} if deleted else {}
         # Record the request and the answer together, because requests to several nodes may overlap.
         self._recorder.invoke(invocation)
-        self._recorder.complete(invocation.completed("ok", answer, **meta, **more))
+        self._recorder.complete(invocation.complete_as("ok", answer, **meta, **more))
         return answer
 
     async def ask_all(self, *methods: str, stage: str) -> None:

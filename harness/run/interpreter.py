@@ -100,7 +100,7 @@ class Interpreter:
         self._wake = asyncio.Event()
 
     def _unused_process(self, process: int) -> int:
-        while self.recorder.retired(process):
+        while self.recorder.is_retired(process):
             process += self.concurrency
         return process
 
@@ -230,7 +230,7 @@ class Interpreter:
             if worker.op is not op:  # the operation was cancelled
                 return
             if not message and (wrong := _mismatch(op, done, ("ok", "fail", "info"))):
-                message = f"the client's invoke of {op.f!r} {wrong}: return op.completed(...)"
+                message = f"the client's invoke of {op.f!r} {wrong}: return op.complete_as(...)"
             if done is None or message:
                 done = self._harness_error(op, message, problem)
             self._finish(worker, op, done)
@@ -261,7 +261,7 @@ class Interpreter:
     def _harness_error(self, op: Op, message: str, problem: BaseException | None = None) -> Op:
         """Records an error of the harness. Returns a completion for the operation that failed."""
         self._note(f"event {op.index}, process {op.process}: {message}", problem)
-        return op.completed("info", error=message, harness_error=True)
+        return op.complete_as("info", error=message, harness_error=True)
 
     def _note(self, message: str, problem: BaseException | None = None) -> None:
         # Problems with the machine need no traceback, because their messages already say what to do.
@@ -279,7 +279,7 @@ class Interpreter:
                 continue
             self._cancel(worker)
             error = f"abandoned, because it did not complete within {grace_ns / SECOND:g} s"
-            self._finish(worker, op, op.completed("info", error=error))
+            self._finish(worker, op, op.complete_as("info", error=error))
 
     def _cancel(self, worker: _Worker) -> None:
         worker.op = None

@@ -9,8 +9,8 @@ from sunder.harness.run.session import Session
 from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
 from sunder.history.op import LEFT_OUT, NEMESIS, Op
 from sunder.nemeses.fault import Disruption
-from sunder.nemeses.plan import continued
-from sunder.nemeses.schedule import Schedule, TimedFault, scripted
+from sunder.nemeses.plan import continue_plan
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 GRACE_NS = 5_000_000_000
 """How long to wait for the last operations."""
@@ -90,7 +90,7 @@ class Load:
         session.draw.reseed(seed)
         injected, now_ns = self._interpreter.faults, session.world.now_ns()
         other = faults_of(session.test.settings, seed, now_ns)
-        self._planned = continued(self._planned, injected, other, now_ns)
+        self._planned = continue_plan(self._planned, injected, other, now_ns)
         end_ns = self._time_ns + late_ns(session.test.settings)
         self._interpreter.generator = any_of(
             without_faults(self._interpreter.generator),
@@ -109,13 +109,13 @@ class Load:
         session = self._session
         test = session.test
         if test.schedule is not None:
-            return scripted(test.schedule)
+            return follow_schedule(test.schedule)
         clients = session.system.generator(test.workload, test.load, session.nemesis.active_families)
         if test.settings.faults is not None and test.settings.world not in REPEATABLE:
             # Real nodes may delay the faults of a user's schedule. Then each fault still gets most of its planned time,
             # and the clients continue for as long, because a fault without clients tests little.
             schedule = Schedule(concurrency=test.settings.concurrency, faults=test.faults, end=self._time_ns)
-            faults = scripted(schedule, lateness_max_ns=LATENESS_NS_MAX)
+            faults = follow_schedule(schedule, lateness_max_ns=LATENESS_NS_MAX)
             return time_limit(self._time_ns + LATE_NS, as_long_as(faults, clients))
         return any_of(
             time_limit(self._time_ns, clients),
@@ -126,7 +126,7 @@ class Load:
         settings = self._session.test.settings
         schedule = Schedule(concurrency=settings.concurrency, faults=tuple(planned))
         # Users decide themselves when the faults of their own schedule strike.
-        return scripted(schedule, unhurried=settings.faults is None and settings.world != "sim")
+        return follow_schedule(schedule, unhurried=settings.faults is None and settings.world != "sim")
 
     def _record_left_out(self) -> None:
         """Records the planned faults that were never injected."""

@@ -199,7 +199,7 @@ class FaultNemesis:
         state = await self.world.cluster_state()
         meta: dict[str, Any] = {"when": when} if fault is None else {"when": when, "fault": fault}
         invocation = self.recorder.invoke(Op(PROBE, "invoke", "cluster-state", meta=meta))
-        self.recorder.complete(invocation.completed("ok", state, **meta))
+        self.recorder.complete(invocation.complete_as("ok", state, **meta))
         self._looked_ns = self.world.now_ns()
 
     async def _inject(self, fault: faults.Fault) -> Op:
@@ -213,11 +213,11 @@ class FaultNemesis:
     async def _invoke(self, op: Op) -> Op:
         fault: faults.Fault = op.value
         if refusal := self.budget.refusal(fault):
-            return op.completed("fail", error=refusal)
+            return op.complete_as("fail", error=refusal)
         try:
             evidence = await self._evidence(fault)
         except Unsupported as problem:
-            return op.completed("fail", error=str(problem))
+            return op.complete_as("fail", error=str(problem))
         if isinstance(fault, faults.Quiesce) and evidence.verified:
             self.budget.renew()
         if not isinstance(fault, EndCustom):
@@ -233,7 +233,7 @@ class FaultNemesis:
         if isinstance(fault, faults.Disruption) and evidence.verified and not faults.is_instant(fault):
             self.standing[fault.family if isinstance(fault, Custom) else op.f] = fault.heal
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._starting or self._changing else {}
-        return op.completed("ok", evidence, **meta)
+        return op.complete_as("ok", evidence, **meta)
 
     async def _evidence(self, fault: faults.Fault) -> faults.Evidence:
         """Injects the fault. Raises Unsupported if that is impossible."""

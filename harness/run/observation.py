@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.health.properties import Calls, stopped
+from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.load import Load
 from sunder.harness.run.session import Session, probes
@@ -103,7 +103,7 @@ class Observation:
         guaranteed = self._session.system.build_guarantees()["properties"]
         names = [*guaranteed.get("always", ()), *guaranteed.get("grows", ())]
         healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
-        while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
+        while healthy and world.now_ns() < end_ns and any(explain_stop(name, healthy) for name in names):
             await world.sleep(OBSERVE_EVERY_NS)
         return absent
 

@@ -10,7 +10,7 @@ from sunder.harness.run.observation import OBSERVE_EVERY_NS
 from sunder.harness.run.session import Session
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.history.cluster_state import EXITED
-from sunder.history.generator import sequence, skipped
+from sunder.history.generator import sequence, skip_operations
 from sunder.history.op import Op
 from sunder.workloads.client import Client
 from sunder.workloads.pass_through import PassThrough
@@ -105,7 +105,7 @@ async def _use_new_key(session: Session) -> str:
         return ""
     options = msgspec.structs.replace(session.test.load, keys=1)
     # Values have to be unique, so continue with numbers that the clients cannot have reached.
-    generator = skipped(workload.generator(options), NEW_KEY_FIRST)
+    generator = skip_operations(workload.generator(options), NEW_KEY_FIRST)
     if generator is None:
         return ""
     new_key = ""
@@ -129,7 +129,7 @@ async def _use_new_key(session: Session) -> str:
             raise
         except Exception as problem:  # a bug of the workload must not end the run before the final reads
             error = f"{type(problem).__name__}: {problem} during {op.f!r} after the heal"
-            recorder.complete(invocation.completed("info", error=error, harness_error=True))
+            recorder.complete(invocation.complete_as("info", error=error, harness_error=True))
             break
         recorder.complete(done)
         if done.type == "ok":

@@ -238,7 +238,7 @@ def record(
     return Recorded(
         journal=session.journal.bytes(),
         trace=world.trace.hash if isinstance(world, SimWorld) else None,
-        situations=world.situations.reached() if isinstance(world, SimWorld) else {},
+        situations=world.situations.list_reached() if isinstance(world, SimWorld) else {},
         errors=tuple(errors),
         is_partial=is_partial,
         logs=world.logs(),

@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.systems.probe import Probe
 from sunder.harness.worlds.world import Refused, Silence, World
-from sunder.nemeses.draw import Draw, shuffled
+from sunder.nemeses.draw import Draw, shuffle_items
 from sunder.nemeses.fault import Disruption, Fault, undo
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolved
+from sunder.nemeses.target import LEADER, group_of, is_late, key_of, nodes_in, primaries_of, resolve_targets
 
 LOOK_EVERY_NS = 250_000_000
 
@@ -66,7 +66,7 @@ class Targets:
                 known = self.single[LEADER if group_of(target) else target]()
                 nodes |= self._chosen(target, known, nodes_in(fault))
                 aims.append(target if known else f"{target}, {UNAIMED}")
-        found = resolved(fault, nodes)
+        found = resolve_targets(fault, nodes)
         if isinstance(fault, Disruption) and isinstance(found, Disruption):
             self._heals.setdefault(undo(fault), []).append(undo(found))
         return found, ", ".join(aims)
@@ -77,7 +77,7 @@ class Targets:
         `known` is the current leader or the last node that answered, depending on the target. It is "" if this node is
         unknown. `named` contains the nodes and targets that the fault names.
         """
-        mixed = shuffled(self.world.nodes, self.draw, "target", self._aimed)
+        mixed = shuffle_items(self.world.nodes, self.draw, "target", self._aimed)
         unnamed = [node for node in mixed if node not in named]
         node = known or [*unnamed, *mixed][0]
         if group := group_of(target):

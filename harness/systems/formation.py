@@ -17,7 +17,7 @@ from sunder.harness.systems.cluster import Cluster
 from sunder.harness.systems.driver import DriverConnection, describe
 from sunder.harness.systems.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.systems.properties import Violated, properties_of
-from sunder.harness.worlds.nodes.node import explained
+from sunder.harness.worlds.nodes.node import explain_delay
 from sunder.harness.worlds.nodes.remote import NodeProblem
 from sunder.harness.worlds.processes import concurrently
 from sunder.history.op import NO_CONNECTION
@@ -71,7 +71,7 @@ class Formation:
 
         Raises NodeProblem if `set_up` fails.
         """
-        with explained(self.system.name, lambda: self.problem.removeprefix("; ")):
+        with explain_delay(self.system.name, lambda: self.problem.removeprefix("; ")):
             await self._set_up()
         await self._first_read()
         await self._check_properties()

@@ -10,7 +10,17 @@ import msgspec
 
 from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.systems.driver import METHODS, Client, describe
-from sunder.history.generator import MS, SECOND, Ask, Context, Generator, Pending, chosen, draws, sequence
+from sunder.history.generator import (
+    MS,
+    SECOND,
+    Ask,
+    Context,
+    Generator,
+    Pending,
+    choose_operations,
+    draws,
+    sequence,
+)
 from sunder.workloads.workload import Options, Workload
 
 SAMPLE = 200
@@ -72,7 +82,7 @@ def shaped(
     if isinstance(load, dict):
         for name in cast("dict[str, int]", load):
             named(name)
-    return chosen(generator, choose, _expecting)
+    return choose_operations(generator, choose, _expecting)
 
 
 def _expecting(ask: Ask, write: Ask | None) -> Ask:

@@ -91,8 +91,8 @@ class Site:
         items: list[Markup] = []
         for folder in folders:
             try:
-                summary = limits.stored(self.root / folder / "summary.md").decode()
-                first = f"{touched(self.root / folder / 'summary.md')[:10]}: {summary.partition(chr(10))[0].removeprefix('# ')}"
+                summary = limits.read_stored_file(self.root / folder / "summary.md").decode()
+                first = f"{read_change_time(self.root / folder / 'summary.md')[:10]}: {summary.partition(chr(10))[0].removeprefix('# ')}"
             except (OSError, UnicodeDecodeError):
                 first = f"{folder}: no night has ended yet"
             items.append(el("li", el("a", first, href=f"{quote(folder)}/")))
@@ -217,7 +217,9 @@ class Index:
         found = list(_walk(root, "", 0))
         self.campaigns = sorted(path for path, marker in found if marker == DATABASE)
         runs = (path for path, marker in found if marker == run_files.SETTINGS)
-        self.runs = sorted(runs, key=lambda path: (when(path) or touched(root / path), path), reverse=True)
+        self.runs = sorted(
+            runs, key=lambda path: (when(path) or read_change_time(root / path), path), reverse=True
+        )
         """The paths of all runs, the newest first."""
 
 
@@ -227,7 +229,7 @@ def read(root: Path, path: str) -> dict[str, Any]:
     If the folder cannot be read, its verdict is BROKEN, and the field `result` says why.
     """
     folder = root / path
-    started = when(path) or touched(folder)
+    started = when(path) or read_change_time(folder)
     row: dict[str, Any] = {"id": path, "href": quote(f"{path}/"), "run": path, "started": started}
     try:
         saved = results.read_run(folder)
@@ -244,7 +246,7 @@ def read(root: Path, path: str) -> dict[str, Any]:
     }
     if (folder / run_files.REPORT).is_file():
         row["href"] += run_files.REPORT
-    settings = msgspec.json.decode(limits.stored(folder / run_files.SETTINGS), type=dict[str, Any])
+    settings = msgspec.json.decode(limits.read_stored_file(folder / run_files.SETTINGS), type=dict[str, Any])
     for name, value in settings.items():
         if value != DEFAULTS.get(name) and name not in ("runs", "name"):
             pairs = [f"{key}={one}" for key, one in mapping(value).items()]
@@ -262,7 +264,7 @@ def when(path: str) -> str:
     return "{}-{}-{}T{}:{}:{}".format(*found.groups()) if found else ""
 
 
-def touched(path: Path) -> str:
+def read_change_time(path: Path) -> str:
     """Returns the time of the last change, or an empty string if it is unknown."""
     try:
         return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(path.stat().st_mtime))

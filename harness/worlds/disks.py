@@ -110,7 +110,7 @@ class DiskFaults:
                 return await self._disturb(nodes, "refused", "fill")
             case faults.MendDisk():
                 answers = await self._ask_all(nodes, "mend")
-                started = await processes.restart(self._controlled(nodes), self.now_ns)
+                started = await processes.restart(self._get_nodes(nodes), self.now_ns)
                 fired = [answer["fired"] for answer in answers.values() if "fired" in answer]
                 left = [f"the disk of {node} is still full" for node in nodes if answers[node].get("full")]
                 after = started.after | ({"problem": left[0]} if left else {})
@@ -190,18 +190,18 @@ class DiskFaults:
             after = await self._probe(nodes, counter)
         return before, after, _all_differ(before, after, counter), None
 
-    def _controlled(self, nodes: tuple[str, ...]) -> list[Controlled]:
+    def _get_nodes(self, nodes: tuple[str, ...]) -> list[Controlled]:
         return [self.nodes[name] for name in nodes]
 
     async def _kill(self, nodes: tuple[str, ...]) -> None:
-        await processes.kill(self._controlled(nodes), self.now_ns)
+        await processes.kill(self._get_nodes(nodes), self.now_ns)
 
     async def _ask_all(self, nodes: tuple[str, ...], request: str, **details: object) -> dict[str, Probe]:
-        return await from_each(self._controlled(nodes), lambda node: self.ask(node.name, request, **details))
+        return await from_each(self._get_nodes(nodes), lambda node: self.ask(node.name, request, **details))
 
     async def _probe(self, nodes: tuple[str, ...], what: str, request: str = "probe") -> dict[str, Probe]:
         """Returns the field `what` of each disk's answer to a request, and the state of the node's process."""
-        states = await processes.states(self._controlled(nodes))
+        states = await processes.states(self._get_nodes(nodes))
         answers = await self._ask_all(nodes, request)
         return {node: {"process": states[node], what: answers[node][what]} for node in nodes}
 

@@ -123,7 +123,7 @@ class Processes:
         )
 
 
-def sent(signal: Signal) -> str:
+def describe_signal(signal: Signal) -> str:
     """Returns the cause of an exit after this signal."""
     return f"sunder sent SIG{signal}"
 

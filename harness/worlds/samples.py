@@ -77,7 +77,7 @@ class Writer:
 
 def read_samples(path: Path) -> list[Sample]:
     """Returns the samples in a file. Ignores an incomplete last line. Raises UsageError if the file is damaged."""
-    complete, _, _ = limits.stored(path).rpartition(b"\n")
+    complete, _, _ = limits.read_stored_file(path).rpartition(b"\n")
     try:
         return msgspec.json.Decoder(Sample).decode_lines(complete)
     except UNDECODABLE as problem:

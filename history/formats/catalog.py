@@ -61,7 +61,7 @@ def tell(head: bytes) -> Format | None:
     return next((f for f in every_format() if f.matches(begin)), None)
 
 
-def recognised(head: bytes) -> bool:
+def is_recognised(head: bytes) -> bool:
     """Whether a file looks like a history in any known format."""
     return is_ours(head) or tell(head) is not None
 

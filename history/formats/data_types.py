@@ -82,13 +82,13 @@ def _wrong(what: str, value: Any) -> Malformed:
     return Malformed(f"{what}, not {text_of(value)[:40]}")
 
 
-def _appended(value: Any) -> Any:
+def _convert_append(value: Any) -> Any:
     if not isinstance(value, str):
         raise Malformed("an :append needs a string")
     return str(value)
 
 
-def _inserted(value: Any) -> Any:
+def _convert_insert(value: Any) -> Any:
     return scalar(next((v for v in value if v is not None), None) if is_pair(value) else value)
 
 
@@ -182,7 +182,7 @@ def _elements(value: Any) -> Any:
     return [scalar(v) for v in cast("list[Any]", value or [])]
 
 
-def _named(names: str, operation: Operation) -> dict[str, Operation]:
+def _map_names(names: str, operation: Operation) -> dict[str, Operation]:
     """Maps each of the names to the same operation."""
     return dict.fromkeys(names.split(), operation)
 
@@ -197,9 +197,9 @@ def _register(one: Callable[[Any], Scalar]) -> tuple[dict[str, Operation], dict[
         return [one(value[0]), one(value[1])]
 
     read = Operation("get", result=lambda value: [] if value is None else [one(value)])
-    simple = {**_named("read r get", read), **_named("write w set", Operation("put", one))}
+    simple = {**_map_names("read r get", read), **_map_names("write w set", Operation("put", one))}
     cas = "cas compare-and-set compare_and_set compare-and-swap"
-    return simple, {**simple, **_named(cas, Operation("cas", expected_and_new))}
+    return simple, {**simple, **_map_names(cas, Operation("cas", expected_and_new))}
 
 
 def _text(value: Any) -> Scalar:
@@ -211,22 +211,26 @@ REGISTER, CAS_REGISTER = _register(scalar)
 _, _as_text = _register(_text)
 _KV = {
     "put": _as_text["write"],
-    "append": Operation("append", _appended),
+    "append": Operation("append", _convert_append),
     "delete": Operation("delete"),
     "watch": Operation("watch", lambda value: value, _changes),
     **_as_text,
 }
 _SET = {
-    **_named("read r get", Operation("read", result=_elements)),
-    **_named("add broadcast insert", Operation("add", scalar)),
+    **_map_names("read r get", Operation("read", result=_elements)),
+    **_map_names("add broadcast insert", Operation("add", scalar)),
 }
-_ROWS = {**_SET, **_named("write w", _SET["add"])}
+_ROWS = {**_SET, **_map_names("write w", _SET["add"])}
 """Blind inserts into a table, and reads of all its rows. Jepsen's workloads `comments` and `causal-reverse` call an insert
 `write`."""
 _COUNTER = {
-    **_named("read r get", Operation("read", result=_count)),
-    **_named("add inc increment incr", Operation("add", lambda value: _whole(1 if value is None else value))),
-    **_named("dec decrement decr", Operation("add", lambda value: -_whole(1 if value is None else value))),
+    **_map_names("read r get", Operation("read", result=_count)),
+    **_map_names(
+        "add inc increment incr", Operation("add", lambda value: _whole(1 if value is None else value))
+    ),
+    **_map_names(
+        "dec decrement decr", Operation("add", lambda value: -_whole(1 if value is None else value))
+    ),
 }
 _BANK = {"transfer": Operation("transfer", _transfer), "read": Operation("balances", result=_balances)}
 _QUEUE = {
@@ -241,7 +245,7 @@ _LOG = {
     "subscribe": Operation("subscribe"),
 }
 _LOCK = {"acquire": Operation("acquire", result=token), "release": Operation("release", token)}
-_PAIRS = {"insert": Operation("insert", _inserted, plain)}
+_PAIRS = {"insert": Operation("insert", _convert_insert, plain)}
 _IDS = {"generate": Operation("generate", result=scalar)}
 
 _OLD = {"preloaded": True, "unread": "valid"}

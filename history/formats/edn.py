@@ -101,7 +101,7 @@ def wrong(text: str, at: int, what: str) -> NoReturn:
     raise Malformed(f"line {line_of(text, at)}: {what}")
 
 
-def decoded(body: bytes) -> str:
+def decode_text(body: bytes) -> str:
     """Decodes a file. Raises Malformed if it is not valid UTF-8."""
     try:
         return body.decode("utf-8-sig")
@@ -159,7 +159,7 @@ def read_edn(text: str, at: int) -> tuple[Any, int]:
             mark, _, items = outer.pop()
             if mark in _SKIPPED:
                 break
-            value = _tagged(mark, value)
+            value = _apply_tag(mark, value)
         else:
             if not outer:
                 return value, at
@@ -191,13 +191,13 @@ def _collection(text: str, at: int, token: str, items: list[Any]) -> Any:
                 return Pairs(pairs)
 
 
-def _tagged(tag: str, value: Any) -> Any:
+def _apply_tag(tag: str, value: Any) -> Any:
     if isinstance(value, dict) and _RECORD.fullmatch(tag):
         return value  # pyright: ignore[reportUnknownVariableType]  its types are unknown
     return Tagged(tag[1:], value)
 
 
-def unescaped(body: str) -> str:
+def unescape_string(body: str) -> str:
     """Decodes the escapes in a string literal. Replaces unpaired surrogates, because no file can store them."""
     if "\\" not in body:
         return body
@@ -216,14 +216,14 @@ def _escape(found: re.Match[str]) -> str:
 
 def _char(name: str) -> str:
     if len(name) == 5 and name[0] == "u":
-        return unescaped(f"\\{name}")
+        return unescape_string(f"\\{name}")
     return _CHARS.get(name, name)
 
 
 _ATOMS: dict[str, Callable[[str], Any]] = {
     "keyword": Keyword,
     "number": int,
-    "string": unescaped,
+    "string": unescape_string,
     "numbers": lambda numbers: Vector(map(int, numbers.split())),
     "char": _char,
 }
@@ -260,7 +260,7 @@ def text_of(value: Any) -> str:
         case Symbol():
             return str(value)
         case str():
-            return quoted(value)
+            return quote_string(value)
         case bool():
             return "true" if value else "false"
         case float():
@@ -270,22 +270,22 @@ def text_of(value: Any) -> str:
         case Tagged():
             return f"#{value.tag} {text_of(value.value)}"
         case dict():
-            return _joined(
+            return _join_items(
                 "{", (each for pair in cast("dict[Any, Any]", value).items() for each in pair), "}"
             )
         case Pairs():
-            return _joined("{", (each for pair in value for each in pair), "}")
+            return _join_items("{", (each for pair in value for each in pair), "}")
         case Set() | set() | frozenset():
-            return _joined("#{", cast("Iterable[Any]", value), "}")
+            return _join_items("#{", cast("Iterable[Any]", value), "}")
         case Vector() | tuple():
-            return _joined("[", cast("Iterable[Any]", value), "]")
+            return _join_items("[", cast("Iterable[Any]", value), "]")
         case list():
-            return _joined("(", cast("list[Any]", value), ")")
+            return _join_items("(", cast("list[Any]", value), ")")
         case _:
             raise TypeError(f"{type(value).__name__} cannot be written as EDN")
 
 
-def _joined(begin: str, items: Iterable[Any], end: str) -> str:
+def _join_items(begin: str, items: Iterable[Any], end: str) -> str:
     return f"{begin}{' '.join(map(text_of, items))}{end}"
 
 
@@ -300,6 +300,6 @@ def _float(value: float) -> str:
 _QUOTED = str.maketrans({'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"})
 
 
-def quoted(value: str) -> str:
+def quote_string(value: str) -> str:
     """Formats text as a string literal."""
     return f'"{value.translate(_QUOTED)}"'

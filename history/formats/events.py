@@ -213,21 +213,21 @@ def scalar(value: Any) -> Scalar:
     if cls is str:
         plain = value and value[0] not in _TELLING and value not in ("nil", "true", "false")
         return value if plain else text_of(value)
-    return text_of(_ordered(value))
+    return text_of(_sort_value(value))
 
 
-def _ordered(value: Any) -> Any:
+def _sort_value(value: Any) -> Any:
     """Sorts sets and maps, and converts lists to vectors. After that, equal values have equal notations."""
     match value:
         case Set() | set() | frozenset():
-            return Set(sorted((_ordered(v) for v in value), key=text_of))  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]
+            return Set(sorted((_sort_value(v) for v in value), key=text_of))  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]
         case dict():
-            pairs = [(_ordered(k), _ordered(v)) for k, v in value.items()]  # pyright: ignore[reportUnknownVariableType]
+            pairs = [(_sort_value(k), _sort_value(v)) for k, v in value.items()]  # pyright: ignore[reportUnknownVariableType]
             return dict(sorted(((text_of(k), v) for k, v in pairs), key=lambda pair: pair[0]))
         case list() | tuple():
-            return Vector(_ordered(v) for v in value)  # pyright: ignore[reportUnknownVariableType]
+            return Vector(_sort_value(v) for v in value)  # pyright: ignore[reportUnknownVariableType]
         case Tagged():
-            return Tagged(value.tag, _ordered(value.value))
+            return Tagged(value.tag, _sort_value(value.value))
         case _:
             return value
 

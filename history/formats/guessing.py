@@ -117,7 +117,7 @@ def misfit(events: Events, model: DataType) -> str:
         return ""
     if _reads_by_field(events):
         return "maps with a key but no clear value, which sunder cannot judge"
-    of_keys = keyed(events, model)
+    of_keys = is_keyed(events, model)
     written: set[type[Any]] = set()
     shown: set[type[Any]] = set()
     for row in events.clients():
@@ -223,7 +223,7 @@ def pairs_everywhere(events: Events) -> bool:
     rows = [row for row in events.clients() if events.type[row] in ("invoke", "ok")]
     asked = [row for row in rows if events.type[row] == "invoke"]
 
-    def paired(several: list[int]) -> bool:
+    def are_pairs(several: list[int]) -> bool:
         """Whether all values have the form `[key value]`. For a cas, this is `[key [old new]]`."""
         return all(
             is_pair(value := events.value[row])
@@ -234,12 +234,12 @@ def pairs_everywhere(events: Events) -> bool:
 
     looks = [events.value[row] for row in asked if events.f[row] in _LOOKS]
     answered = all(is_pair(value) or not isinstance(value, list) for _, value in _read(events))
-    if answered and looks and paired(asked) and all(look[1] is None for look in looks):
+    if answered and looks and are_pairs(asked) and all(look[1] is None for look in looks):
         return True
-    return paired(rows) and any(events.f[row] in _KEYED for row in rows)
+    return are_pairs(rows) and any(events.f[row] in _KEYED for row in rows)
 
 
-def keyed(events: Events, model: DataType) -> bool:
+def is_keyed(events: Events, model: DataType) -> bool:
     """Whether the key of each operation is part of its value."""
     if any("key" in more for more in events.more.values()):
         return False  # the file has a separate field for keys

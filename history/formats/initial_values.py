@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 from msgspec import UNSET
 
 from sunder.history.formats.events import Scalar, scalar_text
-from sunder.history.history import NEVER, matched
+from sunder.history.history import NEVER, match_events
 from sunder.history.op import Op
 
 ASK = "use --initial to say what was there before the test"
@@ -41,7 +41,9 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
     """
     if any(op.f == "append" or (op.type == "fail" and _MISSING.search(op.error or "")) for op in ops):
         return Initial()
-    refused = {asked.index for op, asked in matched(ops) if op.type == "fail" and op.f == "cas" and asked}
+    refused = {
+        asked.index for op, asked in match_events(ops) if op.type == "fail" and op.f == "cas" and asked
+    }
     found = Counter[tuple[Scalar, Scalar]]()
     """How often clients found each value in a register before any client had begun to write it there."""
     written = set[tuple[Scalar, Scalar]]()
@@ -50,7 +52,7 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
     anywhere, original = set[Scalar](), set[Scalar]()
     """The values that clients wrote to any register, and those that they found before any client had written them."""
     may_be_zero = False
-    for op, asked in matched(ops):
+    for op, asked in match_events(ops):
         if op.type == "invoke" and op.f in ("put", "cas", "delete") and op.index not in refused:
             value = op.value[1] if op.f == "cas" else op.value
             written.add((op.key, value))
@@ -142,7 +144,7 @@ def _read_counters(ops: list[Op], *, final: bool) -> dict[Scalar, list[_CounterR
     """For each read, the lowest and the highest possible sum when it began."""
     moved = Counter[Scalar]()
     found: dict[Scalar, list[_CounterRead]] = {}
-    for op, asked in matched(ops):
+    for op, asked in match_events(ops):
         key = op.key
         if op.f == "add" and (asked or op.type == "invoke"):
             value = (asked or op).value
@@ -168,7 +170,7 @@ def old_messages(ops: list[Op]) -> list[Scalar]:
     used: dict[Scalar, int] = {}
     """For each queue, the first event that shows that no old messages are left: the queue returned a message that a
     client had sent, or was empty."""
-    for op, asked in matched(ops):
+    for op, asked in match_events(ops):
         if op.type == "ok" and op.f in ("dequeue", "drain") and asked is not None:
             values: list[Scalar] = cast("Any", op).value if isinstance(op.value, list) else [op.value]
             known = (at for at, value in enumerate(values) if value is None or (op.key, value) in sent)

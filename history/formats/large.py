@@ -118,19 +118,19 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
         raise NoColumns("this format does not store each event as a map")
     if b"false" in body and _REFUSED.search(body):
         raise NoColumns("the kernels do not know the answer `false`")
-    events = _scanned(body, ARRAY if syntax == LINES and body.lstrip().startswith(b"[") else syntax)
+    events = _scan_events(body, ARRAY if syntax == LINES and body.lstrip().startswith(b"[") else syntax)
     time = events.table.time
     if len(time) and (np.maximum.accumulate(time) - time).max() > SHUFFLED * np.ptp(time):
         raise NoColumns("the events are not in the order of their times")
     if not body.isascii():
-        edn.decoded(body)
+        edn.decode_text(body)
     clients = events.table.process != NEMESIS
     asked = {events.fs[int(f)] for f in np.unique(events.table.f[clients])}
     fitting = (m for m in ("txn", "register", "cas-register") if asked <= DATA_TYPES[m].operations.keys())
     chosen = DATA_TYPES.get(next((m for m in fitting if asked and model in ("", m)), ""))
     if chosen is None:
         raise NoColumns("the compiled kernels do not support this model")
-    dropped = _dropped(events, format, chosen)
+    dropped = _find_dropped_parts(events, format, chosen)
     columns, keyed = columns_of(events, chosen)
     lines = ForeignLines(events, lambda part: translate(format.read(part), chosen, keyed=keyed))
     harness = tuple(lines.some(np.flatnonzero(~clients).tolist()))
@@ -162,7 +162,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     return msgspec.structs.replace(foreign, dropped=dropped)
 
 
-def _dropped(events: Scanned, format: Format, model: DataType) -> frozenset[str]:
+def _find_dropped_parts(events: Scanned, format: Format, model: DataType) -> frozenset[str]:
     """Returns what the first answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
     read = format.read
     first = ForeignLines(events, lambda part: []).maps(range(min(SAMPLE_EVENTS, len(events.table.start))))
@@ -187,7 +187,7 @@ def _first_elements(table: Transactions) -> Int64:
     )
 
 
-def _scanned(body: bytes, syntax: int) -> Scanned:
+def _scan_events(body: bytes, syntax: int) -> Scanned:
     """Reads all events, but not their values."""
     text, names = np.frombuffer(body, np.uint8), new_names()
     table = space(Table, 0, np.int64, np.int8, np.int64, np.int64, np.int64)

@@ -23,7 +23,7 @@ from sunder.history.formats.events import (
     scalar_text,
     start_ns,
 )
-from sunder.history.formats.guessing import ask_for_meanings, guess, keyed, misfit
+from sunder.history.formats.guessing import ask_for_meanings, guess, is_keyed, misfit
 from sunder.history.formats.keyed_maps import unwrap_keyed_maps
 from sunder.history.formats.notations import as_numbers, field, rename_operations, returns_text, usual
 from sunder.history.formats.several_keys import as_transactions
@@ -123,10 +123,10 @@ def interpret(
     chosen = DATA_TYPES[name]
     _require_fit(events, chosen, is_named=bool(model))
     if model in ("", "bank-overdraft"):
-        chosen = _guessed(chosen, events)
+        chosen = _weaken_guess(chosen, events)
     chosen = _with_versions(chosen, events, dropped)
     answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
-    ops = translate(events, chosen, keyed=keyed(events, chosen), answers=answers)
+    ops = translate(events, chosen, keyed=is_keyed(events, chosen), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
     keys = len({op.key for op in ops if op.key is not None})
 
@@ -181,7 +181,7 @@ def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataT
     return chosen
 
 
-def _guessed(chosen: DataType, events: Events) -> DataType:
+def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     """Weakens the guarantee of a guessed model, because the operations do not show what the database guarantees.
 
     Counters become `eventual`, because many counters guarantee no order of their reads. A bank without transfers becomes
@@ -216,15 +216,17 @@ def add_guarantee(
 
     if format.nil_reads == "unclear" and chosen.checker == "linearizability" and chosen.operations:
 
-        def meant(nil_reads: str) -> Reading:
+        def read_with_nil_as(nil_reads: str) -> Reading:
             clear = msgspec.structs.replace(format, nil_reads=nil_reads)
             return add_guarantee(chosen, clear, ops, keys, history, initial=initial)
 
         if not any(map(_reads_nil, ops)):
-            return meant("anything")
-        return meant("nothing").with_ambiguity(Ambiguity(meant("anything"), NIL_UNCLEAR))
+            return read_with_nil_as("anything")
+        return read_with_nil_as("nothing").with_ambiguity(
+            Ambiguity(read_with_nil_as("anything"), NIL_UNCLEAR)
+        )
 
-    def taken(initial: Any, doubt: str = "") -> Reading:
+    def read_with_initial(initial: Any, doubt: str = "") -> Reading:
         terms, tail = _terms(chosen, format, ops, initial)
         asked = {op.f for op in ops}
         watched = "watch" in asked and bool(asked & {"put", "cas"})
@@ -252,24 +254,28 @@ def add_guarantee(
         initial = one(initial)
     if chosen.name == "txn" and initial is UNSET:
         lists = any(step[0] == "append" for op in ops if op.f == "txn" for step in op.value or ())
-        return taken(initial, doubt=initial_values.unusual(initial_values.unwritten_values(ops), lists=lists))
+        return read_with_initial(
+            initial, doubt=initial_values.unusual(initial_values.unwritten_values(ops), lists=lists)
+        )
     if chosen.checker == "queue" and initial is UNSET and (old := initial_values.old_messages(ops)):
         question = (
             f"no client sent {scalar_text(old[0])}, so it may have been in the queue before the test; "
             "add --initial nil if the queue was empty, or name its messages, such as --initial '[8 9]'"
         )
-        return taken(UNSET).with_ambiguity(Ambiguity(taken(old), question))
+        return read_with_initial(UNSET).with_ambiguity(Ambiguity(read_with_initial(old), question))
     if not (registers or chosen.checker == "counter") or initial is not UNSET or format.initial is not UNSET:
-        return taken(initial)
+        return read_with_initial(initial)
     if registers:
         found = initial_values.find_in_registers(ops, _empty(ops))
     else:
         found = initial_values.find_in_counters(ops, final=chosen.terms.get("reads") == "final")
-    reading = taken(found.shown, found.doubt)
+    reading = read_with_initial(found.shown, found.doubt)
     if found.possible is UNSET:
         return reading
     # A counter's other value makes some reads right and others wrong. A register's only explains more reads.
-    return reading.with_ambiguity(Ambiguity(taken(found.possible), found.question, bool(registers)))
+    return reading.with_ambiguity(
+        Ambiguity(read_with_initial(found.possible), found.question, bool(registers))
+    )
 
 
 def _in_range(events: Events) -> Events:
@@ -313,10 +319,10 @@ def _operations(events: Events, model: DataType, *, keyed: bool) -> dict[str, Op
     several = model.operations["drain"].result
     assert several is not None
 
-    def received(value: Any) -> Any:
+    def convert_received(value: Any) -> Any:
         return one if (one := scalar(value)) in sent else several(value)
 
-    return {**model.operations, "dequeue": Operation("dequeue", result=received)}
+    return {**model.operations, "dequeue": Operation("dequeue", result=convert_received)}
 
 
 def _accepting_text(
@@ -378,7 +384,7 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
     operations = _accepting_text(events, model, _operations(events, model, keyed=keyed))
     open_of, ops = dict[int | str, int](), list[Op]()
 
-    def invoked(row: int, process: int | str, value: Any) -> Op:
+    def build_invocation(row: int, process: int | str, value: Any) -> Op:
         operation, key, more = operations[events.f[row]], model.key, events.more.get(row, {})
         if "key" in more:
             key = key_of(more["key"])
@@ -397,12 +403,12 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             row,
         )
 
-    def completed(row: int, at: int, kind: Any, value: Any) -> Op:
+    def build_completion(row: int, at: int, kind: Any, value: Any) -> Op:
         asked, result, more = ops[at], None, events.more.get(row, {})
         convert = operations[events.f[row]].result
         if kind == "ok" and asked.value is None and value is not None and asked.f in ("put", "add"):
             # Some tools record the argument only in the completion.
-            asked = ops[at] = invoked(at, asked.process, value)
+            asked = ops[at] = build_invocation(at, asked.process, value)
         elif kind == "ok" and asked.f in REFUSABLE and model.operations and _refuses(value, keyed):
             kind = "ok" if _refuses(events.value[at], keyed) else "fail"  # clients may also write `false`
         if kind == "ok" and convert is not None:
@@ -431,7 +437,7 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
                         f"process {process} invokes :{f} while its :{events.f[at]} (line {events.line(at)}) is still running"
                     )
                 open_of[process] = row
-                ops.append(invoked(row, process, value))
+                ops.append(build_invocation(row, process, value))
             elif at is None:
                 raise Malformed(f"process {process} completes :{f}, which it has not invoked")
             elif events.f[at] != f:
@@ -440,7 +446,7 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
                 )
             else:
                 del open_of[process]
-                ops.append(completed(row, at, kind, value))
+                ops.append(build_completion(row, at, kind, value))
         except Malformed as problem:
             raise Malformed(f"line {events.line(row)}: {problem}; use an intact copy") from None
     answers.check()

@@ -253,13 +253,13 @@ def _registers_of_lists(events: Events, clients: list[int]) -> None:
 def returns_text(events: Events) -> bool:
     """Whether clients sent numbers, but got them back as text, as from Redis."""
 
-    def shown(kind: str) -> bool:
+    def shows_number(kind: str) -> bool:
         values = (events.value[row] for row in events.clients() if events.type[row] == kind)
         return any(
             is_number(_last(part)) for value in values for part in (value if first_step(value) else [value])
         )
 
-    return shown("ok") and not shown("invoke")
+    return shows_number("ok") and not shows_number("invoke")
 
 
 def is_number(value: Any) -> bool:

@@ -134,7 +134,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
 
     def history(header: Header) -> Stored:
         found = Stored(header, lines, columns, ())
-        found.known(read_transactions, table)
+        found.store_result(read_transactions, table)
         return found
 
     return add_guarantee(DATA_TYPES["txn"], format, [], 1, history, initial=initial)

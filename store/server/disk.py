@@ -17,7 +17,7 @@ class CannotServe(Exception):
 
 
 @contextmanager
-def _reported(action: str) -> Generator[None]:
+def _report_errors(action: str) -> Generator[None]:
     """Turns an OSError into a DiskError that says which action failed."""
     try:
         yield
@@ -53,11 +53,11 @@ class RealDisk:
             return sorted(entry.name for entry in entries if entry.is_file())
 
     def size(self, name: str) -> int:
-        with _reported(f"stat {name}"):
+        with _report_errors(f"stat {name}"):
             return os.fstat(self._fd(name)).st_size
 
     def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
-        with _reported(f"read {name}"):
+        with _report_errors(f"read {name}"):
             fd = self._fd(name)
             missing = os.fstat(fd).st_size - offset if size < 0 else size
             parts: list[bytes] = []
@@ -68,34 +68,34 @@ class RealDisk:
         return b"".join(parts)
 
     def append(self, name: str, content: bytes) -> None:
-        with _reported(f"append to {name}"):
+        with _report_errors(f"append to {name}"):
             fd = self._fds.get(name) or self._fd(name, os.O_CREAT)
             while content:
                 # `os.write` may write only a part if the disk is full or the data exceeds 2 GB.
                 content = content[os.write(fd, content) :]
 
     def truncate(self, name: str, size: int) -> None:
-        with _reported(f"truncate {name}"):
+        with _report_errors(f"truncate {name}"):
             os.ftruncate(self._fd(name), size)
 
     def rename(self, old: str, new: str) -> None:
-        with _reported(f"rename {old}"):
+        with _report_errors(f"rename {old}"):
             os.rename(old, new, src_dir_fd=self._directory, dst_dir_fd=self._directory)
         self._close(new)
         if old in self._fds:
             self._fds[new] = self._fds.pop(old)
 
     def unlink(self, name: str) -> None:
-        with _reported(f"unlink {name}"):
+        with _report_errors(f"unlink {name}"):
             os.unlink(name, dir_fd=self._directory)
         self._close(name)
 
     async def fsync(self, name: str) -> None:
-        with _reported(f"fsync {name}"):
+        with _report_errors(f"fsync {name}"):
             await self._loop.run_in_executor(self._thread, os.fdatasync, self._fd(name))
 
     async def fsync_dir(self) -> None:
-        with _reported("fsync the directory"):
+        with _report_errors("fsync the directory"):
             await self._loop.run_in_executor(self._thread, os.fsync, self._directory)
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from sunder.store.api import traced
+from sunder.store.api import format_traceback
 from sunder.store.config import Config
 from sunder.store.metrics import Metrics
 from sunder.store.server import tls
@@ -53,7 +53,7 @@ _LENGTH = struct.Struct(">I")
 _encode = msgspec.msgpack.encode
 
 
-def framed(content: bytes) -> bytes:
+def frame_content(content: bytes) -> bytes:
     return _LENGTH.pack(len(content)) + content
 
 
@@ -174,7 +174,7 @@ class Peer:
         network = self._network
         _prepare(writer)
         terms = network.terms()
-        writer.write(framed(_encode(Hello(network.config.node, self.name, terms))))
+        writer.write(frame_content(_encode(Hello(network.config.node, self.name, terms))))
         difference = terms.difference((await _read_hello(reader)).terms)
         network.judged(self.name, difference)
         if difference:
@@ -296,7 +296,7 @@ class RealNetwork:
         if self.tls is not None and hello.src not in tls.names(writer):
             raise BadFrame(f"its certificate is not for {hello.src!r}")
         terms = self.terms()
-        writer.write(framed(_encode(Hello(hello.dst, hello.src, terms))))
+        writer.write(frame_content(_encode(Hello(hello.dst, hello.src, terms))))
         difference = terms.difference(hello.terms)
         self.judged(hello.src, difference)
         return not difference
@@ -307,7 +307,7 @@ class RealNetwork:
             self.handler(src, frame)
         except Exception as problem:
             # A bug in the node. Only this frame is lost.
-            self.log(f"bug in taking a frame from {src}: {traced(problem)}")
+            self.log(f"bug in taking a frame from {src}: {format_traceback(problem)}")
 
     def close(self) -> None:
         for peer in self._peers.values():

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import uvloop
 
-from sunder.store.api import traced
+from sunder.store.api import format_traceback
 from sunder.store.config import Config
 from sunder.store.node import Node
 from sunder.store.runtime import DiskError
@@ -97,7 +97,7 @@ async def _serve(config: Config) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
     runtime = RealRuntime(config, loop)
-    loop.set_exception_handler(lambda _, context: runtime.log(_described(context)))
+    loop.set_exception_handler(lambda _, context: runtime.log(_describe_loop_error(context)))
     node = Node(config, runtime)
     runtime.net.metrics, runtime.net.terms, runtime.net.judged = node.metrics, node.terms, node.notices.peer
     http = HttpServer(config, node.api.handle, node.metrics, runtime.log)
@@ -141,9 +141,9 @@ async def _serve(config: Config) -> None:
     os._exit(0)
 
 
-def _described(context: dict[str, Any]) -> str:
+def _describe_loop_error(context: dict[str, Any]) -> str:
     problem = context.get("exception")
-    return f"{context['message']}: {traced(problem)}" if problem else str(context["message"])
+    return f"{context['message']}: {format_traceback(problem)}" if problem else str(context["message"])
 
 
 def run(config: Config) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from sunder.store.api import traced
+from sunder.store.api import format_traceback
 from sunder.store.config import Config
 from sunder.store.invariants import Invariant
 from sunder.store.server.disk import RealDisk
@@ -55,12 +55,12 @@ class RealRuntime:
     def spawn(self, coroutine: Coroutine[Any, Any, None], *, name: str) -> None:
         task = self._loop.create_task(coroutine, name=name)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_end)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_end(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (problem := task.exception()) is not None:
-            self.log(f"bug in {task.get_name()}: {traced(problem)}")
+            self.log(f"bug in {task.get_name()}: {format_traceback(problem)}")
 
     def log(self, text: str) -> None:
         now = time.time()

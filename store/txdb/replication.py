@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.store.frames import Reader, framed, seed_of
+from sunder.store.frames import Reader, encode_frames, seed_of
 from sunder.store.runtime import BadMessage, Future, Runtime
 
 HEARTBEAT_NS = 50_000_000
@@ -245,7 +245,7 @@ class Replication:
         while self._after_saving:
             actions, self._after_saving = self._after_saving, []
             if self._unsaved:
-                content = framed(self._unsaved, seed_of(FILE), self._size)
+                content = encode_frames(self._unsaved, seed_of(FILE), self._size)
                 self._unsaved = []
                 self._size += len(content)
                 self._runtime.disk.append(FILE, content)
@@ -324,7 +324,7 @@ class Replication:
         self._log.append(Entry(self.term, id, command, time_ns))
         term, index = self.term, len(self._log) - 1
         self._save(Stored(index=index, entry=self._log[index]))
-        self._when_saved(lambda: self._stored(self._node, term, index))
+        self._when_saved(lambda: self._on_stored(self._node, term, index))
         self._feed()
 
     def _feed(self) -> None:
@@ -368,7 +368,7 @@ class Replication:
             self._safe_ns = max(self._safe_ns, message.safe_ns)
         self._when_saved(lambda: self._send(leader, Appended(message.term, equal, message.sent_ns)))
 
-    def _stored(self, node: str, term: int, index: int) -> None:
+    def _on_stored(self, node: str, term: int, index: int) -> None:
         """Called when a node has stored the log up to `index`. Commits what a majority has stored."""
         if term != self.term or self.leader != self._node:
             return
@@ -414,7 +414,7 @@ class Replication:
             case Appended():
                 if message.term == self.term:
                     self._followed_ns[source] = message.sent_ns
-                self._stored(source, message.term, message.index)
+                self._on_stored(source, message.term, message.index)
             case Propose():
                 if self.leader == self._node:
                     self._add(message.id, message.command)

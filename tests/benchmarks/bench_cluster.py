@@ -111,7 +111,7 @@ def ways(stack: ExitStack, folder: Path) -> Iterator[Way]:
         )
         for _ in range(count):
             dask.worker()
-        by_dask = stack.enter_context(cluster.connected(dask.address, print)).run_jobs
+        by_dask = stack.enter_context(cluster.connect_machines(dask.address, print)).run_jobs
         yield Way(
             f"{count} by Dask",
             lambda these, by_dask=by_dask: by_dask(Queue(these), None, **how),

@@ -62,7 +62,7 @@ async def measure(keys: int, size: int) -> float:
         for begin in range(0, keys, BATCH):
             for number in range(begin, min(begin + BATCH, keys)):
                 frame = messages.encode(Write(number, b"bench/%08d" % number, written(number, size), "", 0))
-                node.received("b", frame)
+                node.handle_frame("b", frame)
             settled = node.log.settled
             if settled is not None:
                 await settled

@@ -55,7 +55,7 @@ def trees() -> None:
         def build(held: list[TokenRange] = held) -> None:
             for r in held:
                 r.tree = None
-                r.built()
+                r.ensure_tree()
 
         seconds = best(3, build)
         tracemalloc.start()
@@ -68,7 +68,7 @@ def trees() -> None:
         )
     r, key = held[0], next(iter(held[0].records))
     key_token, old, new = token(key), r.records[key], record(b"another", 2)
-    tree, difference = r.built(), entry_hash(token(key), b"x")
+    tree, difference = r.ensure_tree(), entry_hash(token(key), b"x")
     n = 200_000
 
     def hashes() -> None:
@@ -105,7 +105,7 @@ def exchanges(ranges: int, diverged: int) -> None:
         for held in sets:
             for r in held.values():
                 r.tree = None
-                r.built()
+                r.ensure_tree()
         step = MILLION // diverged
         for i in range(diverged):
             key = b"b/k%d" % (i * step)

@@ -68,14 +68,14 @@ def _replicas(size: int, wrong: int, seed: int) -> History:
             shown = [] if value is None else [value]
             if w.slip() and w.chance(4):
                 shown = [*shown, 98]
-            w.add(op.completed(kind, shown if kind == "ok" else None))
+            w.add(op.complete_as(kind, shown if kind == "ok" else None))
         else:
             if not own_first:
                 for i in range(len(log)):
                     take(process, i)
                     if log[i] == (op.key, op.value if op.f == "put" else None):
                         break
-            w.add(op.completed("fail" if w.slip() and w.chance(20) else kind, op.value))
+            w.add(op.complete_as("fail" if w.slip() and w.chance(20) else kind, op.value))
             if kind == "info" and w.chance(80):
                 # After an operation without an answer, the client usually continues as a new process.
                 taken[process] = set()
@@ -102,12 +102,12 @@ def _counter(size: int, wrong: int, seed: int) -> History:
             w.add(waiting[process])
         elif op.f == "read":
             value = sums.get(op.key, 0) + (w.any([1, -1, 3, 50]) if w.slip() else 0)
-            w.add(op.completed("ok", None if odd and w.chance(20) else value))
+            w.add(op.complete_as("ok", None if odd and w.chance(20) else value))
         else:
             kind: Any = w.any(["ok"] * 8 + ["info", "info", "fail"])
             if isinstance(op.value, int) and (kind == "ok" or (kind == "info" and w.chance(50))):
                 sums[op.key] = sums.get(op.key, 0) + op.value
-            w.add(op.completed(kind, op.value))
+            w.add(op.complete_as(kind, op.value))
     return History(Header(guarantees={"counter": terms}), w.events)
 
 

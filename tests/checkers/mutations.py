@@ -61,8 +61,8 @@ class Key:
         self.puts = {o.invoke.value: o for o in self.operations if o.f == "put"}
         self.gets = [o for o in self.operations if o.f == "get" and o.type == "ok"]
         self.final = [o for o in self.gets if o.invoke.meta.get("final")]
-        self.looks = [o for o in history.observed("replica") if o.value.get(key)]
-        self.homes: list[str] = history.observed("homes")[-1].value.get(key, [])
+        self.looks = [o for o in history.select_observations("replica") if o.value.get(key)]
+        self.homes: list[str] = history.select_observations("homes")[-1].value.get(key, [])
         deleted = [v for o in self.operations if o.f == "delete" and o.possible for v in context(o)]
         fleeting = [v for v, o in self.puts.items() if o.invoke.meta.get("ttl_seconds")]
         self.removable = self.below([*deleted, *fleeting])
@@ -197,7 +197,7 @@ def one_home_lacks_a_value(history: History) -> Iterator[Case]:
 
 
 def a_hint_never_reached_its_target(history: History) -> Iterator[Case]:
-    for held in history.observed("hints"):
+    for held in history.select_observations("hints"):
         if held.meta.get("stage"):
             continue
         for target, name, ids in held.value:
@@ -208,7 +208,7 @@ def a_hint_never_reached_its_target(history: History) -> Iterator[Case]:
 
 
 def anti_entropy_goes_on_for_ever(history: History) -> Iterator[Case]:
-    looks = history.observed("exchanged", "rest")
+    looks = history.select_observations("exchanged", "rest")
     events: dict[int, Op] = {}
     for i, o in enumerate(looks):
         events |= answered(o, o.value + i)

@@ -39,7 +39,12 @@ def options(history: History, checker: str) -> dict[str, Any]:
 
 def _keys(history: History) -> list[Any]:
     keys = [o.key for o in history.client if o.f in ("get", "put", "delete")]
-    held = [key for name in ("quiet", "read") for o in history.observed("replica", name) for key in o.value]
+    held = [
+        key
+        for name in ("quiet", "read")
+        for o in history.select_observations("replica", name)
+        for key in o.value
+    ]
     return list(dict.fromkeys(keys + held))
 
 
@@ -92,15 +97,15 @@ def _truncated(history: History, key: Any) -> bool:
 
 
 def _replicas(history: History, stage: str) -> dict[str | None, Operation]:
-    return {o.node: o for o in history.observed("replica", stage)}
+    return {o.node: o for o in history.select_observations("replica", stage)}
 
 
 def _hints(history: History, stage: str) -> dict[str | None, Operation]:
-    return {o.node: o for o in history.observed("hints", stage)}
+    return {o.node: o for o in history.select_observations("hints", stage)}
 
 
 def _homes(history: History) -> dict[Any, list[str]]:
-    seen = history.observed("homes")
+    seen = history.select_observations("homes")
     return seen[-1].value if seen else {}
 
 
@@ -470,7 +475,7 @@ def convergence(history: History) -> Expected:
     if guarantee.get("one_ring") and settled and not settled[-1].value["verified"]:
         found.add(("ring-unsettled", None, None))
     if guarantee.get("comes_to_rest"):
-        looks = history.observed("exchanged", "rest")
+        looks = history.select_observations("exchanged", "rest")
         nodes = {o.node for o in looks}
         own = [[o.value for o in looks if o.node == node] for node in nodes]
         sent = [sum(turn) for turn in zip(*own, strict=False)]
@@ -492,8 +497,8 @@ def _digests_differ(history: History, seconds: float) -> bool:
         or history.events[end].time - history.events[begin].time < seconds * 1_000_000_000
     ):
         return False
-    looks = [o for o in history.observed("digest") if begin < o.index < end]
-    nodes = {o.node for o in history.observed("digest")}
+    looks = [o for o in history.select_observations("digest") if begin < o.index < end]
+    nodes = {o.node for o in history.select_observations("digest")}
     split = False
     for count in range(1, len(looks) + 1):
         latest = {o.node: o.value for o in looks[:count]}
@@ -507,7 +512,7 @@ def _digests_differ(history: History, seconds: float) -> bool:
 def _hinted(history: History) -> set[tuple[str, Any, Any]]:
     return {
         (target, key, id)
-        for o in history.observed("hints")
+        for o in history.select_observations("hints")
         if o.meta.get("stage") != "read"
         for target, key, ids in o.value
         for id in ids
@@ -544,7 +549,9 @@ def _fate(
         later = any(v in puts and puts[v].index > d.index for v in held)
         if (id in _anc(puts, _context(puts, d)) and (tombstone or later or reaps)) or (lww and reaps):
             return "delivered"
-    holders = {o.node for o in history.observed("hints") if o.meta.get("stage") != "read" and shows(o)}
+    holders = {
+        o.node for o in history.select_observations("hints") if o.meta.get("stage") != "read" and shows(o)
+    }
     if any(h in ends and shows(ends[h]) for h in holders):
         end = next(ends[h] for h in _by_first_sight(history, holders, shows) if h in ends and shows(ends[h]))
         off = [o.complete.time for o in history.nemesis if o.complete and o.complete.index < end.index]
@@ -559,7 +566,7 @@ def _fate(
 def _by_first_sight(history: History, holders: set[str | None], shows: Any) -> list[str | None]:
     seen = [
         o.node
-        for o in history.observed("hints")
+        for o in history.select_observations("hints")
         if o.node in holders and o.meta.get("stage") != "read" and shows(o)
     ]
     return list(dict.fromkeys(seen))
@@ -766,7 +773,7 @@ def _bit(history: History, disruption: Operation) -> bool:
         return False
     looks = [
         o.value
-        for o in history.observed("cluster-state")
+        for o in history.select_observations("cluster-state")
         if o.meta.get("when") == "after" and o.meta.get("fault") == disruption.index
     ]
     if disruption.f != "partition" or not looks or isinstance(looks[-1].get("lost"), int):
@@ -1051,7 +1058,7 @@ def _gone(history: History, key: Any, puts: dict[Any, Operation], read: Operatio
 
 
 def logs(history: History) -> Expected:
-    looks = history.observed("logs")
+    looks = history.select_observations("logs")
     if not looks:
         return NOTHING_KNOWN
     found: Found = set()

@@ -49,13 +49,13 @@ def run(
     nodes, now = ("n1", "n2"), [0]
     journal = MemoryJournal(Header(system="db", nodes=nodes, guarantees={"crashes": terms, "logs": True}))
     recorder = Recorder(journal, lambda: now[0])
-    recorder.complete(recorder.invoke(Op(0, "invoke", "get", "x")).completed("ok", []))
+    recorder.complete(recorder.invoke(Op(0, "invoke", "get", "x")).complete_as("ok", []))
     for second, f, family, seen in faults or ():
         now[0] = second * SECOND
         meta = {"family": family, "heal": f in ("mend-disk", "restart", "resume")}
         invoked = recorder.invoke(Op(NEMESIS, "invoke", f, None, {"nodes": ["n1"]}, meta=meta))
         now[0] += SECOND
-        recorder.complete(invoked.completed("ok", {"verified": True, **seen}))
+        recorder.complete(invoked.complete_as("ok", {"verified": True, **seen}))
     recorder.observe("processes", Processes(tuple(exits), more.pop("down", {})))
     recorder.observe("logs", {"n1": [], "n2": [], exits[0].node if exits else "n1": lines or []}, **more)
     return read_journal(journal.bytes())
@@ -159,7 +159,7 @@ def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> 
 
 def test_the_headline_of_the_report_names_the_panic_and_its_frame() -> None:
     history = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
-    page = render(history, results.judged(history.header, judge(history)), {}, title="db", command="")
+    page = render(history, results.build_results(history.header, judge(history)), {}, title="db", command="")
     assert "panic: no member 8e9e (ring.Own)" in page.partition("<h1>")[2].partition("</h1>")[0]
 
 

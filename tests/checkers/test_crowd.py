@@ -34,7 +34,7 @@ def crowd(checker: str) -> Iterator[Op]:
             asked, answer = Op(process, "invoke", "put", key, id, meta={"context": context}), id
             last[key] = id
         yield asked
-        yield asked.completed("ok", answer)
+        yield asked.complete_as("ok", answer)
 
 
 @pytest.mark.parametrize("file", BAD, ids=lambda f: f"{f.parent.name}/{f.stem}")

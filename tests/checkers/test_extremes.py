@@ -28,7 +28,7 @@ def asked(
 ) -> list[Op]:
     """Returns the events of an operation. If `kind` is None, it never completes."""
     op = Op(process, "invoke", f, key, value, meta=meta)
-    return [op] if kind is None else [op, op.completed(kind, value if answer is None else answer)]
+    return [op] if kind is None else [op, op.complete_as(kind, value if answer is None else answer)]
 
 
 def put(process: Any, id: Any, *context: Any, key: Any = "x", kind: Any = "ok") -> list[Op]:

@@ -103,9 +103,9 @@ def test_values_written_blindly_are_not_compared_pair_by_pair(monkeypatch: pytes
     events: list[Op] = []
     for i in range(200):
         put = Op(0, "invoke", "put", "x", i)
-        events += [put, put.completed("ok")]
+        events += [put, put.complete_as("ok")]
     read = Op(0, "invoke", "get", "x")
-    events += [read, read.completed("ok", list(range(200)))]
+    events += [read, read.complete_as("ok", list(range(200)))]
     assert Siblings().check(History(Header(), events)).valid is Valid.VALID
 
 

@@ -51,7 +51,7 @@ def scene(text: str, guaranteed: dict[str, Any]) -> History:
         process = "reader" if meta else int(client)
         asked = Op(process, "invoke", f, key, None if f == "get" else value, meta=meta)
         answer = [value] * (value is not None) if f == "get" else value
-        events += [asked, asked.completed(outcome, answer)]  # pyright: ignore[reportArgumentType]
+        events += [asked, asked.complete_as(outcome, answer)]  # pyright: ignore[reportArgumentType]
     return History(Header(system="toy", workload="register", guarantees=guaranteed), events)
 
 
@@ -189,7 +189,7 @@ def random_history(random: Random, guaranteed: dict[str, Any], keys: str) -> His
             outcome = "info" if asked.f != "get" and random.random() < 0.15 else "ok"
             gone += [slot] * (outcome == "info")
             events.append(
-                asked.completed(
+                asked.complete_as(
                     outcome, random.choice(values[asked.key]) if asked.f == "get" else asked.value
                 )
             )
@@ -204,7 +204,7 @@ def random_history(random: Random, guaranteed: dict[str, Any], keys: str) -> His
             left -= 1
     for key in keys:
         asked = Op(f"reader-{key}", "invoke", "get", key, meta={"final": True})
-        events += [asked, asked.completed("ok", random.choice(values[key]))]
+        events += [asked, asked.complete_as("ok", random.choice(values[key]))]
     return History(Header(system="toy", guarantees=guaranteed), events)
 
 

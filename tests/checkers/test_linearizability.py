@@ -39,7 +39,7 @@ def long(operations: int, *, clients: int, deletes: int, unanswered: int, seed: 
         if process in answers:
             (op, kind), answer = waiting.pop(process), answers.pop(process)
             events.append(
-                op.completed("ok" if kind == "ok" else "info", answer if op.f == "get" else op.value)
+                op.complete_as("ok" if kind == "ok" else "info", answer if op.f == "get" else op.value)
             )
             if kind != "ok":
                 processes[client] = clients + asked
@@ -242,7 +242,7 @@ def with_open_writes(count: int, clients: int) -> list[Op]:
             if asked.f == "put" and (answered or random.random() < 0.5):
                 value = asked.value
             if answered:
-                events.append(asked.completed("ok", [value] if asked.f == "get" and value else None))
+                events.append(asked.complete_as("ok", [value] if asked.f == "get" and value else None))
             else:
                 number[client] += clients
         elif begun < count:

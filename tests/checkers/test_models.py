@@ -100,12 +100,12 @@ def random_history(name: str, seed: int) -> History:
         process = random.choice(list(running))
         op, result = running.pop(process)
         if result is None:
-            events.append(op.completed(random.choice(["info", "fail"])))
+            events.append(op.complete_as(random.choice(["info", "fail"])))
         elif random.random() < 0.1:
-            events.append(op.completed("info"))
+            events.append(op.complete_as("info"))
         else:
             wrong = random.random() < 0.1
-            events.append(op.completed("ok", random.randrange(4) if wrong else result[0]))
+            events.append(op.complete_as("ok", random.randrange(4) if wrong else result[0]))
     return History(Header(guarantees={"linearizability": {"model": name}}), events)
 
 

@@ -119,7 +119,7 @@ def failures_more(history: History, draw: Random) -> History:
         asked = Op(process, "invoke", f, "x", value, meta=meta)
         at = draw.randint(0, len(events))
         more = (
-            [asked, asked.completed("fail", value)] if value is not None or draw.random() < 0.5 else [asked]
+            [asked, asked.complete_as("fail", value)] if value is not None or draw.random() < 0.5 else [asked]
         )
         near = events[min(at, len(events) - 1)].time if events else 0
         events[at:at] = [msgspec.structs.replace(e, time=near) for e in more]

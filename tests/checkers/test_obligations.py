@@ -9,7 +9,7 @@ from commands import command
 
 import sunder
 from sunder.checkers.obligations import Status, decide
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, met, unmet
+from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, mark_met, mark_unmet
 from sunder.harness.config.settings import Settings
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.history.history import History
@@ -34,22 +34,22 @@ def test_an_obligation_without_a_checker_is_open() -> None:
 
 
 def test_an_obligation_that_its_checker_forgets_is_open() -> None:
-    decision = decide(NODES, [conclude(EMPTY, "crashes", proofs=[met("node:n1", "it ran")])])
+    decision = decide(NODES, [conclude(EMPTY, "crashes", proofs=[mark_met("node:n1", "it ran")])])
     assert decision.message == "unknown: node:n2: the checker crashes found no evidence for it"
 
 
 def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
-    proofs = [met("node:n1", "it ran"), met("node:n2", "it ran")]
+    proofs = [mark_met("node:n1", "it ran"), mark_met("node:n2", "it ran")]
     many = conclude(EMPTY, "crashes", [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
     assert decide(NODES, [many], {"node:n1": "known"}).message == "invalid: crashes: n2 crashed"
     doubtful = conclude(
-        EMPTY, "crashes", [], "nobody looked", proofs=[unmet("node:n1", "it hung"), proofs[1]]
+        EMPTY, "crashes", [], "nobody looked", proofs=[mark_unmet("node:n1", "it hung"), proofs[1]]
     )
     assert decide(NODES, [doubtful], {"node:n1": "known"}).message == "unknown: node:n2: nobody looked"
 
 
 def test_a_waived_obligation_says_what_it_would_have_been() -> None:
-    found = conclude(EMPTY, "crashes", [crash("n1")], proofs=[met("node:n2", "it ran")])
+    found = conclude(EMPTY, "crashes", [crash("n1")], proofs=[mark_met("node:n2", "it ran")])
     decision = decide(NODES, [found], {"node:n1": "known"})
     assert decision.message == "valid: all checks passed (crashes), but the user has waived node:n1"
     assert decision.obligations[0].text == "known; it would be broken: n1 crashed"
@@ -80,7 +80,7 @@ def test_a_crash_leads_the_headline() -> None:
     ("checker", "verdict"), [("convergence", Valid.UNKNOWN), ("lost_writes", Valid.INVALID)]
 )
 def test_a_fault_that_was_not_healed_excuses_only_what_needs_the_heal(checker: str, verdict: Valid) -> None:
-    stuck = conclude(EMPTY, "faults", proofs=[unmet("heal:partition", "n1>n2 is still cut")])
+    stuck = conclude(EMPTY, "faults", proofs=[mark_unmet("heal:partition", "n1>n2 is still cut")])
     broken = Verdict(checker=checker, valid=Valid.INVALID, anomalies=(Anomaly(kind="x", message="Wrong"),))
     assert decide([checker, "heal:partition"], [broken, stuck]).verdict is verdict
 

@@ -185,7 +185,7 @@ def drawn(kind: Kind, random: Random, size: int = 7) -> list[Op]:
             if disruption and outcome == "ok" and asked.f not in WRITES and random.random() < 0.3:
                 earlier = random.choice(kind.step(random.choice(states), asked.f, asked.value)[:3])[1]
                 answer = kind.wrong(random, answer) if kind.wrong else earlier
-            events.append(asked.completed(outcome, answer))
+            events.append(asked.complete_as(outcome, answer))
             if outcome == "info":
                 process[thread] += 10
                 unanswered += [asked] * random.randrange(2)

@@ -227,7 +227,7 @@ def test_a_checker_of_a_plugin_accepts_any_values(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setitem(CHECKERS, "orders", Orders)
     asked = Op(0, "invoke", f, "x", {"item": "a book"})
-    history = History(Header(), [asked, asked.completed("ok", {"id": 7})])
+    history = History(Header(), [asked, asked.complete_as("ok", {"id": 7})])
     assert check_all(history, ["orders", "availability"])[0].reason == "a book"
     with pytest.raises(Malformed):
         check_all(history, ["orders", "queue"])

@@ -16,7 +16,7 @@ from sunder.history.text import parse
 def test_the_last_operation_counts_towards_the_limit(bound: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "MEASURED", sessions.Limits(1_000, bound))
     puts = [Op(i, "invoke", "put", "x", i, meta={"context": []}) for i in range(3)]
-    history = History(Header(), [e for op in puts for e in (op, op.completed("ok", op.value))])
+    history = History(Header(), [e for op in puts for e in (op, op.complete_as("ok", op.value))])
     assert Sessions().check(history).evidence["cut_short_keys"] == (bound < 3)
 
 
@@ -45,7 +45,7 @@ def test_measurements_have_smaller_limits(guarantee: dict[str, Any]) -> None:
     events: list[Op] = []
     for i in range(150):
         put, get = Op(0, "invoke", "put", "x", i), Op(0, "invoke", "get", "x")
-        events += [put, put.completed("ok"), get, get.completed("ok", [i])]
+        events += [put, put.complete_as("ok"), get, get.complete_as("ok", [i])]
     verdict = Sessions().check(History(Header(guarantees=guarantee), events))
     assert verdict.valid is Valid.INVALID
     assert (verdict.evidence["reads"], verdict.evidence["cut_short_keys"]) == (

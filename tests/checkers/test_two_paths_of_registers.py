@@ -78,12 +78,12 @@ def test_reads_of_different_initial_values_alone_prove_nothing() -> None:
 
 def got(value: int | None, *, key: str = "x", process: int = 0) -> list[Op]:
     asked = Op(process, "invoke", "get", key)
-    return [asked, asked.completed("ok", [] if value is None else [value])]
+    return [asked, asked.complete_as("ok", [] if value is None else [value])]
 
 
 def put(value: int, *, key: str = "x", process: int = 0, **meta: object) -> list[Op]:
     asked = Op(process, "invoke", "put", key, value, meta=meta)
-    return [asked, asked.completed("ok")]
+    return [asked, asked.complete_as("ok")]
 
 
 def register(events: list[Op], **terms: object) -> History:

@@ -59,7 +59,7 @@ def random_history(seed: int) -> History:
             kind = random.choice(("ok", "ok", "ok", "info"))
             if op.f == "watch" and kind == "ok":
                 reached[client] = max([reached[client], *(position for position, _, _ in result)])
-            events.append(op.completed(kind, result))
+            events.append(op.complete_as(kind, result))
     return History(Header(guarantees={"watch": True}), events)
 
 

@@ -25,7 +25,7 @@ from sunder.nemeses.fault import (
     Snapshot,
     Wipe,
 )
-from sunder.nemeses.partition import shaped
+from sunder.nemeses.partition import block_links
 
 FAMILIES = ("power", "wipe", "rollback", "rot", "fsync", "slow-disk", "disk-full")
 
@@ -189,7 +189,7 @@ async def filled(c: Cluster, count: int, value: bytes) -> dict[str, list[str]]:
     return keys
 
 
-ALONE = Partition("isolate", shaped("isolate", NODES, ("n1",)))
+ALONE = Partition("isolate", block_links("isolate", NODES, ("n1",)))
 """A partition that isolates n1, so that it cannot restore its lost data from the other nodes."""
 
 

@@ -7,7 +7,7 @@ from cluster import SECOND, Cluster
 from worlds import NODES, everywhere
 
 from sunder.nemeses.fault import HealPartition, Partition
-from sunder.nemeses.partition import SHAPES, both_ways, shaped
+from sunder.nemeses.partition import SHAPES, block_links, both_ways
 
 EVERY = {(a, b) for a in NODES for b in NODES if a != b}
 
@@ -32,7 +32,7 @@ async def test_a_one_way_partition_cuts_one_direction(c: Cluster) -> None:
 @everywhere
 async def test_each_shape_cuts_exactly_its_links(c: Cluster) -> None:
     for number, shape in enumerate(SHAPES):
-        cut = shaped(shape, NODES)
+        cut = block_links(shape, NODES)
         mode = ("drop", "reject")[number % 2]
         assert (await c.world.inject(Partition(shape, cut, mode))).verified, shape
         # Each partition replaces the previous one.

@@ -8,10 +8,10 @@ from worlds import NODES, everywhere
 
 from sunder.harness.worlds.world import Refused, Silence
 from sunder.nemeses.fault import Kill, Partition, Pause, Restart, Resume, Stop, Throttle
-from sunder.nemeses.partition import shaped
+from sunder.nemeses.partition import block_links
 from sunder.nemeses.series import crash_loop, rolling_restart
 
-ALONE = Partition("isolate", shaped("isolate", NODES, ("n2",)))
+ALONE = Partition("isolate", block_links("isolate", NODES, ("n2",)))
 """A partition that isolates n2. Its writes then stay open until they time out, so a fault can hit n2 during a
 request."""
 

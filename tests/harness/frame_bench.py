@@ -38,7 +38,7 @@ class Bench:
 
     def die(self, node: str) -> int:
         self.gates[node].open, self.gates[node].shut = False, True
-        return self.network.died(node)
+        return self.network.disconnect_node(node)
 
     def send(self, src: str, dst: str, *frames: bytes) -> None:
         for frame in frames:

@@ -268,7 +268,7 @@ def test_the_simulator_gives_the_same_results_on_other_machines(
     )
     dask.worker(threads=2, PYTHONHASHSEED="7")
     with (
-        cluster.connected(dask.address, lambda told: None) as machines,
+        cluster.connect_machines(dask.address, lambda told: None) as machines,
         closing(Campaign(plan, resume=False, run_jobs=machines.run_jobs)) as remote,
     ):
         there = ends(remote.results())
@@ -315,7 +315,7 @@ def test_a_worker_with_another_build_gets_no_jobs(alone: Path, dask: Machines) -
             dask.worker()
 
     with (
-        cluster.connected(dask.address, tell) as machines,
+        cluster.connect_machines(dask.address, tell) as machines,
         closing(Campaign(config.read(Path("night.yaml")), resume=False, run_jobs=machines.run_jobs)) as night,
     ):
         assert {r.job.settings.seed for r in night.results()} == {1, 2}

@@ -263,15 +263,15 @@ def test_the_picture_stands_alone() -> None:
 
 
 def test_names_select_designs_and_other_databases() -> None:
-    assert [design.title for design in plan.named(("dynamo", "etcd", "dynamo-lww"))] == [
+    assert [design.title for design in plan.select_designs(("dynamo", "etcd", "dynamo-lww"))] == [
         "Dynamo, keeps all versions",
         "Dynamo, last write wins",
         "etcd",
     ]
     with pytest.raises(UsageError, match="did you mean 'cassandra'"):
-        plan.named(("casandra",))
+        plan.select_designs(("casandra",))
     with pytest.raises(UsageError) as unknown:
-        plan.named(("nope",))
+        plan.select_designs(("nope",))
     assert str(unknown.value).count(" cassandra,") == 1
 
 

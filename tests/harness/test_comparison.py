@@ -102,7 +102,7 @@ def ended(
     async def last_phases() -> None:
         for value in (5, 7):
             recorder.complete(
-                recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).completed("ok", value)
+                recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).complete_as("ok", value)
             )
         recorder.begin("recovery")
         await recover(session)
@@ -121,7 +121,7 @@ def behind_until(seconds: float) -> Answers:
 def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -> None:
     found = ended(behind_until(4), WEAK)
     assert {verdict.valid for verdict in found.values()} == {Valid.VALID}
-    time = agreement.measured(found.values())
+    time = agreement.read_agreement(found.values())
     assert time is not None
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
     assert agreement.in_words(time).endswith("of the last heal (limit: 10 s)")
@@ -193,7 +193,7 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
         )
 
     fast = run("20s")
-    time = agreement.measured(fast.checks)
+    time = agreement.read_agreement(fast.checks)
     assert fast.verdict is Valid.VALID
     assert time is not None
     assert 0 < time.differed_seconds < (time.seconds or 0)

@@ -246,7 +246,7 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
     outcome = runner.run(resolve({"preset": "handoff-only", "seed": 1, "time": 5}))
-    [look] = outcome.history.observed("logs")
+    [look] = outcome.history.select_observations("logs")
     assert look.end == len(outcome.history) - 1
     assert look.value == {node: [] for node in outcome.history.header.nodes}
     [judged] = [v for v in outcome.verdicts if v.checker == "logs"]

@@ -150,7 +150,7 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
     """Runs a store with changed gossip code."""
     mutant = apply.Mutant(
         name="leaky",
-        message="",
+        description="",
         mirrors="",
         patches=(apply.Patch("store/gossip.py", old, new), *others),
         preset="quiet",

@@ -287,7 +287,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
         recorder = Recorder(journal, count(0, 1_000_000).__next__)
         for op in schedules.load_schedule(request.schedule).ops:
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))
-            recorder.complete(invoked.completed("ok", op.value))
+            recorder.complete(invoked.complete_as("ok", op.value))
         recorded = Recorded(journal=journal.bytes(), logs={}, environment={})
         return zlib.compress(msgspec.msgpack.encode(recorded))
 
@@ -411,7 +411,7 @@ def test_an_incomplete_state_is_deleted(monkeypatch: pytest.MonkeyPatch, tmp_pat
     folder.mkdir()
     (folder / machine.FILES).touch()
     with pytest.raises(OSError, match="full"):
-        saved.prepared(content, b"", [], lambda _: None)
+        saved.prepare_machine(content, b"", [], lambda _: None)
     assert {each.name for each in folder.iterdir()} == {"lock", machine.FILES}
 
 

@@ -58,8 +58,8 @@ class Reader:
     async def invoke(self, op: Op, _recorder: Recorder) -> Op:
         if self._node == "n2" and op.key not in self.refused:
             self.refused.add(str(op.key))
-            return op.completed("fail", error="not now")
-        return op.completed("ok", 1)
+            return op.complete_as("fail", error="not now")
+        return op.complete_as("ok", 1)
 
     def close(self) -> None: ...
 
@@ -121,7 +121,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
     run = session(world)
     world.run(recover(run))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
-    assert [look.value for look in recorded(run).observed("absent")] == [{"n2": reason}] * away
+    assert [look.value for look in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
 
 
 def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
@@ -136,7 +136,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
     run.system.recovered = never
     run.world.run(recover(run))
     assert run.world.now_ns() < 5 * SECOND
-    assert [look.value for look in recorded(run).observed("absent")] == [
+    assert [look.value for look in recorded(run).select_observations("absent")] == [
         dict.fromkeys(run.world.nodes, EXITED)
     ]
 
@@ -158,9 +158,9 @@ def test_a_node_that_answers_no_read_does_not_delay_the_end_for_each_key() -> No
     class Silent(Reader):
         async def invoke(self, op: Op, _recorder: Recorder) -> Op:
             if op.node != "n2":
-                return op.completed("ok", 1)
+                return op.complete_as("ok", 1)
             await world.sleep(5 * SECOND)
-            return op.completed("info", error="no answer")
+            return op.complete_as("info", error="no answer")
 
     def client(_process: str, node: str) -> Reader:
         return Silent(node)
@@ -194,7 +194,7 @@ def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:
     class Slow(Reader):
         async def invoke(self, op: Op, _recorder: Recorder) -> Op:
             await world.sleep(SECOND)
-            return op.completed("ok", 1)
+            return op.complete_as("ok", 1)
 
     run = session(world)
     run.client = lambda _process, node, *_options: Slow(node)

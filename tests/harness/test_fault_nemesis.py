@@ -28,7 +28,7 @@ from sunder.nemeses.fault import (
     SlowFsync,
     Wipe,
 )
-from sunder.nemeses.partition import shaped
+from sunder.nemeses.partition import block_links
 from sunder.nemeses.plan import undo
 from sunder.nemeses.target import LAST, LEADER, nodes_in
 
@@ -53,7 +53,7 @@ async def test_a_fault_aimed_at_a_key_is_recorded_with_its_nodes_and_healed_ther
     asked, healed = await done(nemesis, Restart((K,)))
     assert (asked.f, asked.value.nodes) == ("restart", ("n1", "n3"))
     assert healed.value.verified
-    cut, _ = await done(nemesis, Partition("isolate", shaped("isolate", w.nodes, (K,))))
+    cut, _ = await done(nemesis, Partition("isolate", block_links("isolate", w.nodes, (K,))))
     assert set(cut.value.blocked) == {("n1", "n2"), ("n2", "n1"), ("n2", "n3"), ("n3", "n2")}
 
 
@@ -112,7 +112,7 @@ def test_an_isolated_leader_is_healed_after_another_was_elected() -> None:
     w = world()
     leaders = ["n2", "n1"]
     targets = Targets(w, draws(1), single={LEADER: lambda: leaders.pop(0)})
-    cut = Partition("isolate", shaped("isolate", w.nodes, ("leader",)))
+    cut = Partition("isolate", block_links("isolate", w.nodes, ("leader",)))
     found, _ = targets.resolve(cut)
     assert isinstance(found, Partition)
     assert set(found.blocked) == {("n1", "n2"), ("n2", "n1"), ("n2", "n3"), ("n3", "n2")}

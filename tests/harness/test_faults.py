@@ -17,7 +17,7 @@ from sunder.harness.run.configuration import flags, resolve, written
 from sunder.harness.worlds.simulator.draws import Draws
 from sunder.nemeses.fault import FAMILIES, Heal, Kill, Partition, Pause, Restart, Skew, Stop, Wipe
 from sunder.nemeses.plan import Scope, parts, scheme
-from sunder.nemeses.target import resolved
+from sunder.nemeses.target import resolve_targets
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 SECOND = 1_000_000_000
@@ -130,7 +130,7 @@ def test_any_fault_can_be_aimed_at_the_primaries_of_a_key() -> None:
         (2.0, Restart(("primaries of cart 7",))),
     ]
     ((_, cut),) = made("- {at: 1s, fault: partition, shape: isolate, nodes: primaries of k}")
-    assert resolved(cut, {"primaries of k": ("n1", "n3", "n4", "n5")}).blocked == (
+    assert resolve_targets(cut, {"primaries of k": ("n1", "n3", "n4", "n5")}).blocked == (
         ("n2", "n1"),
         ("n2", "n3"),
         ("n2", "n4"),

@@ -51,7 +51,14 @@ from sunder.nemeses.fault import (
     SettleRing,
 )
 from sunder.nemeses.membership import TOO_FEW
-from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, encode_schedule, load_schedule, scripted
+from sunder.nemeses.schedule import (
+    Schedule,
+    TimedFault,
+    TimedOp,
+    encode_schedule,
+    follow_schedule,
+    load_schedule,
+)
 
 Behaviour = Callable[["Scene", Op, Recorder], Awaitable[Any]]
 
@@ -121,16 +128,18 @@ class _Client:
 
 def faults(*several: Fault) -> Generator:
     """Returns a generator that injects these faults one after the other."""
-    return scripted(Schedule(concurrency=4, faults=tuple(TimedFault(0, f, i) for i, f in enumerate(several))))
+    return follow_schedule(
+        Schedule(concurrency=4, faults=tuple(TimedFault(0, f, i) for i, f in enumerate(several)))
+    )
 
 
 async def at_once(scene: Scene, op: Op, recorder: Recorder) -> Op:
-    return op.completed("ok", op.value)
+    return op.complete_as("ok", op.value)
 
 
 async def slowly(scene: Scene, op: Op, recorder: Recorder) -> Op:
     await scene.world.sleep(10 * MS)
-    return op.completed("ok", op.value)
+    return op.complete_as("ok", op.value)
 
 
 async def hang(scene: Scene, op: Op, recorder: Recorder) -> Op:
@@ -171,13 +180,13 @@ def test_clients_that_answer_at_once_share_the_work() -> None:
 
 def test_operations_begin_exactly_on_time() -> None:
     ops = tuple(TimedOp(i * 1_234_567, 0, "put", "x", i, order=i) for i in range(4))
-    history = Scene(at_once).run(scripted(Schedule(ops=ops)))
+    history = Scene(at_once).run(follow_schedule(Schedule(ops=ops)))
     assert [o.invoke.time for o in history.operations] == [0, 1_234_567, 2_469_134, 3_703_701]
 
 
 def test_after_info_a_thread_continues_with_a_new_client_of_the_same_node() -> None:
     async def unknown(scene: Scene, op: Op, recorder: Recorder) -> Op:
-        return op.completed("info", error="silence")
+        return op.complete_as("info", error="silence")
 
     scene = Scene(unknown)
     history = scene.run(count(most=5))
@@ -200,14 +209,14 @@ def test_clients_are_closed_when_the_run_is_over() -> None:
 
 def test_process_numbers_are_never_used_again() -> None:
     async def mostly(scene: Scene, op: Op, recorder: Recorder) -> Op:
-        return op.completed("info" if op.value == 0 else "ok")
+        return op.complete_as("info" if op.value == 0 else "ok")
 
     scene = Scene(mostly)
 
     async def twice() -> list[str]:
         gets = tuple(TimedOp(0, thread, "get", "x", 1, order=thread) for thread in range(2))
         return await scene.interpret(count(most=1)) + await scene.interpret(
-            scripted(Schedule(concurrency=2, ops=gets))
+            follow_schedule(Schedule(concurrency=2, ops=gets))
         )
 
     assert scene.world.run(twice()) == []
@@ -230,8 +239,8 @@ def test_composite_operations_enclose_their_requests() -> None:
     async def composite(scene: Scene, op: Op, recorder: Recorder) -> Op:
         inner = recorder.invoke(Op(op.process, "invoke", "get", op.key))
         await scene.world.sleep(MS)
-        recorder.complete(inner.completed("ok", []))
-        return op.completed("ok")
+        recorder.complete(inner.complete_as("ok", []))
+        return op.complete_as("ok")
 
     history = Scene(composite, concurrency=3).run(count("add", 9))
     outer = [o for o in history.operations if o.parent is None]
@@ -264,7 +273,7 @@ def test_hanging_clients_are_replaced_after_the_time_limit() -> None:
 def test_slow_operations_may_end_within_the_time_limit() -> None:
     async def slow(scene: Scene, op: Op, recorder: Recorder) -> Op:
         await scene.world.sleep(4 * SECOND)
-        return op.completed("ok")
+        return op.complete_as("ok")
 
     history = Scene(slow).run(count(most=6), grace_ns=5 * SECOND)
     assert {o.type for o in history.operations} == {"ok"}
@@ -292,7 +301,7 @@ def test_late_results_of_an_abandoned_client_are_ignored() -> None:
             except asyncio.CancelledError:
                 scene.log.append("will not go")
         recorder.invoke(Op(op.process, "invoke", "get", op.key))
-        return op.completed("ok")
+        return op.complete_as("ok")
 
     scene = Scene(stubborn, concurrency=1)
     errors = scene.world.run(scene.interpret(count(most=1), grace_ns=SECOND))
@@ -307,7 +316,7 @@ def test_a_response_to_an_abandoned_operation_is_ignored() -> None:
             await scene.world.sleep(100 * SECOND)
         except asyncio.CancelledError:
             scene.log.append("answers all the same")
-        return op.completed("ok")
+        return op.complete_as("ok")
 
     scene = Scene(late, concurrency=1)
     history = scene.run(count(most=2), grace_ns=SECOND)
@@ -399,13 +408,13 @@ def test_a_wrong_return_value_of_a_client_is_described(made: Callable[[Op], Any]
         return made(op)
 
     text, _ = mistake(wrong)
-    assert text == f"event 0, process 0: the client's invoke of 'put' {said}: return op.completed(...)"
+    assert text == f"event 0, process 0: the client's invoke of 'put' {said}: return op.complete_as(...)"
 
 
 def test_an_operation_that_leaves_a_request_open_is_reported() -> None:
     async def leaving(scene: Scene, op: Op, recorder: Recorder) -> Op:
         recorder.invoke(Op(op.process, "invoke", "get", op.key))
-        return op.completed("ok")
+        return op.complete_as("ok")
 
     text, history = mistake(leaving)
     assert text.endswith("the client completed 'put' while one of its requests was still open")
@@ -547,15 +556,15 @@ async def erratic(scene: Scene, op: Op, recorder: Recorder) -> Op:
     draw = draws(3)
     inner = recorder.invoke(Op(op.process, "invoke", "get", op.key))
     await scene.world.sleep(draw("latency", op.value) % 20 * MS // 2)
-    recorder.complete(inner.completed("ok", []))
+    recorder.complete(inner.complete_as("ok", []))
     await scene.world.sleep(draw("more", op.value) % 3 * MS)
     match draw("luck", op.value) % 5:
         case 0:
-            return op.completed("info", error="silence")
+            return op.complete_as("info", error="silence")
         case 1:
-            return op.completed("fail")
+            return op.complete_as("fail")
         case _:
-            return op.completed("ok")
+            return op.complete_as("ok")
 
 
 @pytest.mark.parametrize("rate", ["saturated", "staggered", "in lockstep"])
@@ -565,7 +574,7 @@ def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
     load_ = {
         "saturated": put,
         "staggered": stagger(MS, put),
-        "in lockstep": scripted(Schedule(concurrency=4, ops=lockstep)),
+        "in lockstep": follow_schedule(Schedule(concurrency=4, ops=lockstep)),
     }[rate]
     cuts = tuple(TimedFault(i * 7 * MS, HealPartition() if i % 2 else CUT, i) for i in range(140))
 
@@ -573,13 +582,15 @@ def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
         return Scene(erratic, concurrency=4, injected=lambda fault: Evidence(True, "m", 0, 0))
 
     first = scene()
-    history = first.run(time_limit(SECOND, any_of(load_, scripted(Schedule(concurrency=4, faults=cuts)))))
+    history = first.run(
+        time_limit(SECOND, any_of(load_, follow_schedule(Schedule(concurrency=4, faults=cuts))))
+    )
     assert len(history.client) > 300
     assert len(history.nemesis) > 100
     assert any(isinstance(o.process, int) and o.process >= 40 for o in history.operations)
     schedule = load_schedule(encode_schedule(Schedule.from_history(history)))
     second = scene()
-    second.run(scripted(schedule))
+    second.run(follow_schedule(schedule))
     assert second.journal.bytes() == first.journal.bytes()
 
 
@@ -617,7 +628,7 @@ def test_only_faults_that_take_nodes_away_wait_until_restarted_nodes_answer() ->
     scene.nemesis.coming = lambda: planned[
         max(i for i, each in enumerate(planned) if each.time <= scene.world.now_ns()) :
     ]
-    scene.run(scripted(Schedule(concurrency=2, faults=tuple(planned))))
+    scene.run(follow_schedule(Schedule(concurrency=2, faults=tuple(planned))))
     # The kill waits for the first node, but only until the partition should end.
     assert world.struck == [
         (first, 3),
@@ -649,12 +660,12 @@ def test_a_database_that_starts_slowly_gets_the_planned_time_between_two_faults(
         TimedFault(6 * SECOND, Restart(nodes), 4),
     )
     schedule = Schedule(concurrency=2, faults=planned)
-    Scene(at_once, world=Starting()).run(scripted(schedule, unhurried=unhurried))
+    Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
     assert struck == seconds
     struck.clear()
     cut = TimedFault(13 * SECOND, Partition("isolate", (("n1", "n3"),)), 3)  # it need not wait
     schedule = Schedule(concurrency=2, faults=(*planned[:2], cut))
-    Scene(at_once, world=Starting()).run(scripted(schedule, unhurried=unhurried))
+    Scene(at_once, world=Starting()).run(follow_schedule(schedule, unhurried=unhurried))
     assert struck == [1, 2, 13]
 
 
@@ -671,7 +682,7 @@ def test_a_late_fault_keeps_its_duration_and_its_clients() -> None:
     planned = tuple(
         TimedFault(time, fault, i) for i, (time, fault) in enumerate(zip(times, faults, strict=True))
     )
-    script = scripted(Schedule(concurrency=2, faults=planned, end=8 * SECOND), lateness_max_ns=SECOND)
+    script = follow_schedule(Schedule(concurrency=2, faults=planned, end=8 * SECOND), lateness_max_ns=SECOND)
 
     def read(context: Context, _: int) -> Ask:
         asked.append(context.time // SECOND)
@@ -696,7 +707,7 @@ def test_a_membership_change_that_a_pause_prevented_is_completed_after_the_pause
         TimedFault(2, Resume(("n1",)), 2),
         TimedFault(3, Resume(("n1",)), 3),
     )
-    scene.run(scripted(Schedule(concurrency=2, faults=planned)))
+    scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     assert struck == [SettleRing(), SettleRing()]
 
 
@@ -727,7 +738,7 @@ def test_a_partition_strikes_while_a_node_joins_the_cluster() -> None:
     scene.nemesis.of_system, scene.nemesis.recorder, scene.nemesis.watches = change, scene.recorder, True
     scene.nemesis.repeats_changes = True
     scene.nemesis.coming = lambda: planned[sum(name not in ("joined", "failed") for name, _ in struck) :]
-    scene.run(scripted(Schedule(concurrency=2, faults=planned)))
+    scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     # The kill waits for the new member. The change is repeated after each heal until it succeeds.
     assert struck == [
         ("Partition", 3),
@@ -771,7 +782,7 @@ def test_a_kill_does_not_wait_for_a_change_that_the_next_heal_makes_possible() -
             b'"invoke"' in line and b'"nemesis"' in line for line in scene.journal.bytes().splitlines()
         )
 
-    history = scene.run(scripted(Schedule(concurrency=2, faults=planned)))
+    history = scene.run(follow_schedule(Schedule(concurrency=2, faults=planned)))
     assert struck[:4] == [("Partition", 7), ("Kill", 12), ("HealPartition", 14), ("joined", 15)]
     [refused] = [op for op in history.nemesis if op.f == "leave"]
     assert refused.type == "fail"
@@ -785,7 +796,7 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     scene = Scene(at_once, world=first)
     planned = [TimedFault(1 * SECOND, restart, 1), TimedFault(3 * SECOND, cut, 2)]
     scene.nemesis.coming = lambda: planned if scene.world.now_ns() < 2 * SECOND else planned[1:]
-    history = scene.run(scripted(Schedule(concurrency=2, faults=tuple(planned))))
+    history = scene.run(follow_schedule(Schedule(concurrency=2, faults=tuple(planned))))
     schedule = load_schedule(encode_schedule(Schedule.from_history(history)))
 
     world = Slow()

@@ -133,7 +133,7 @@ def fake_world(monkeypatch: pytest.MonkeyPatch) -> NodesWorld:
     def no_mechanisms(_families: object) -> tuple[()]:
         return ()
 
-    monkeypatch.setattr(nodes_world, "needed", no_mechanisms)
+    monkeypatch.setattr(nodes_world, "select_mechanisms", no_mechanisms)
     monkeypatch.setattr(nodes_world, "observe", _observed)
 
     def program(_name: str, _addresses: object) -> Any:
@@ -226,7 +226,7 @@ def test_a_long_wait_is_explained_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def wait(seconds: float) -> None:
-        with node.explained("n1", lambda: "connection refused"):
+        with node.explain_delay("n1", lambda: "connection refused"):
             await asyncio.sleep(seconds)
 
     monkeypatch.setattr(node, "WARN_S", 0.05)

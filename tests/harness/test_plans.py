@@ -58,7 +58,7 @@ def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
 
 
 def test_home_replicas_are_resolved_when_the_fault_strikes(scripted: Result) -> None:
-    homes = next(o.value for o in scripted.history.observed("homes") if o.type == "ok")
+    homes = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
     killed = made(scripted, "kill")[0]
     assert killed.invoke.value["nodes"] == homes["cart0"]
     assert killed.complete is not None

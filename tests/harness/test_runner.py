@@ -61,9 +61,9 @@ def test_a_run_goes_through_safety_heal_recovery_and_final_in_this_order(result:
 
 def test_every_node_is_inspected_before_and_after_the_final_reads(result: Result) -> None:
     history = result.history
-    quiet = [o.index for o in history.observed("replica", "quiet")]
+    quiet = [o.index for o in history.select_observations("replica", "quiet")]
     reads = [o.index for o in history.client if o.invoke.meta.get("final")]
-    after = [o.index for o in history.observed("replica", "read")]
+    after = [o.index for o in history.select_observations("replica", "read")]
     assert len(quiet) == len(after) == 5
     assert max(quiet) < min(reads)
     assert max(reads) < min(after)
@@ -125,7 +125,7 @@ def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> 
 
 def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> None:
     history = run(nemesis="partition").history
-    looks = history.observed("cluster-state")
+    looks = history.select_observations("cluster-state")
     for fault in history.nemesis:
         *before, after = [o for o in looks if o.meta.get("fault") == fault.index]
         assert [o.meta["when"] for o in before] == ["before"] * len(before)

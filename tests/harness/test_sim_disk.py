@@ -105,7 +105,7 @@ def test_an_fsync_takes_time_and_covers_only_earlier_writes() -> None:
     bench.loop.post_ns(began_ns + 1, bench.disk.append, "f", b"|after")
     bench.do(bench.disk.fsync("f"))
     assert 200_000 <= bench.loop.now_ns - began_ns < 160_100_000
-    assert bench.platter.unsynced() == 1
+    assert bench.platter.count_unsynced() == 1
     assert len(bench.platter.durable_names["f"].writes) == 1
     assert bench.disk.read("f") == b"before|after"
 
@@ -171,7 +171,7 @@ def test_a_power_loss_keeps_any_subset_of_writes_and_holes_read_as_zeros() -> No
         found = bench.disk.read("f")
         kept = len(found.replace(b"\0", b"")) - 1
         assert lost == 3 - kept
-        assert bench.platter.unsynced() == 0
+        assert bench.platter.count_unsynced() == 0
         return found
 
     assert outcomes(scene, 200) == {

@@ -130,7 +130,7 @@ def test_a_night_with_a_few_unknown_jobs_is_valid_if_the_others_prove_enough(out
 def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
     mended = broken(1, "The harness failed: OSError: [Errno 28] No space left on device")
     of = night(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))
-    assert list(outcomes.done(of)) == [job(2).key]
+    assert list(outcomes.list_done_jobs(of)) == [job(2).key]
     outcomes.record(of, good(1))
     assert told(outcomes, of).clean == {Valid.HARNESS_ERROR: 1, Valid.VALID: 1}
 

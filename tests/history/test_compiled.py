@@ -82,7 +82,7 @@ def test_kernels_work_on_a_full_disk(tmp_path: Path) -> None:
 def test_kernels_are_chosen_when_they_cost_less_than_plain_code(
     monkeypatch: pytest.MonkeyPatch, events: int, cached: bool, kernels: bool
 ) -> None:
-    monkeypatch.setattr(compiled, "cached", lambda: cached)
+    monkeypatch.setattr(compiled, "has_cached_kernels", lambda: cached)
     assert compiled.worthwhile(events) is kernels
 
 
@@ -90,10 +90,10 @@ def test_the_cache_counts_as_filled_when_it_has_a_kernel(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(compiled, "_cache_directory", lambda: tmp_path)
-    assert not compiled.cached()
+    assert not compiled.has_cached_kernels()
     (tmp_path / "checkers").mkdir()
     (tmp_path / "checkers" / "kernels.by_key-40.py311.nbi").write_bytes(b"")
-    assert compiled.cached()
+    assert compiled.has_cached_kernels()
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History
 from sunder.nemeses.fault import Kill
-from sunder.nemeses.schedule import Schedule, TimedFault, scripted
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 law = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 """No deadline: slow machines must not fail tests."""
@@ -57,7 +57,7 @@ def test_stagger_makes_no_burst_after_a_long_wait() -> None:
     h = simulate(
         stagger(MS, count(most=20)),
         concurrency=1,
-        answer=lambda op: (100 * MS if op.value == 0 else 0, op.completed("ok")),
+        answer=lambda op: (100 * MS if op.value == 0 else 0, op.complete_as("ok")),
     )
     times = at(h)
     assert times[1] >= 100 * MS
@@ -68,7 +68,8 @@ def test_a_busy_generator_does_not_starve_another() -> None:
     faults = tuple(TimedFault(i * 100 * MS, Kill(("n1",)), i) for i in range(10))
     load = stagger(MS // 10, count())
     h = simulate(
-        time_limit(SECOND, any_of(load, scripted(Schedule(concurrency=3, faults=faults)))), concurrency=3
+        time_limit(SECOND, any_of(load, follow_schedule(Schedule(concurrency=3, faults=faults)))),
+        concurrency=3,
     )
     assert len(h.nemesis) == 10
 
@@ -77,7 +78,7 @@ def test_a_time_limit_holds_even_if_every_client_hangs() -> None:
     h = simulate(
         any_of(time_limit(5 * MS, count()), stagger(20 * MS, count("later", most=1))),
         concurrency=2,
-        answer=lambda op: (60 * SECOND, op.completed("info")),
+        answer=lambda op: (60 * SECOND, op.complete_as("info")),
     )
     assert [o.f for o in h.operations] == ["put", "put", "later"]
 
@@ -104,7 +105,7 @@ def test_an_endless_generator_is_stopped() -> None:
 
 
 def test_after_info_a_thread_continues_as_a_new_process() -> None:
-    h = simulate(count(most=4), concurrency=1, answer=lambda op: (5, op.completed("info")))
+    h = simulate(count(most=4), concurrency=1, answer=lambda op: (5, op.complete_as("info")))
     assert [o.process for o in h.operations] == [0, 1, 2, 3]
 
 

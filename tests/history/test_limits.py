@@ -22,7 +22,7 @@ def test_a_bomb_is_refused_before_it_fills_the_memory() -> None:
     bomb = gzip.compress(bytes(1 << 26), 6)
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     with pytest.raises(Malformed, match="more than 1 MiB"):
-        limits.unpacked(bomb, 1 << 20)
+        limits.unpack_body(bomb, 1 << 20)
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 16 << 10  # KiB
 
 
@@ -52,7 +52,7 @@ def test_a_device_without_an_end_is_refused() -> None:
 )
 def test_a_damaged_archive_is_refused(body: bytes) -> None:
     with pytest.raises(Malformed, match="compressed"):
-        limits.unpacked(body)
+        limits.unpack_body(body)
 
 
 def test_text_from_a_file_cannot_control_the_terminal() -> None:

@@ -25,7 +25,7 @@ def test_every_event_gets_its_index_and_time() -> None:
     recorder, journal = scene()
     put = recorder.invoke(invoke(0, "put"))
     recorder.event(Op("nemesis", "info", "phase", value="heal"))
-    recorder.complete(put.completed("ok"))
+    recorder.complete(put.complete_as("ok"))
     assert [(e.index, e.time, e.type) for e in read_journal(journal.bytes()).events] == [
         (0, 100, "invoke"),
         (1, 110, "info"),
@@ -38,8 +38,8 @@ def test_operations_may_contain_requests() -> None:
     add = recorder.invoke(invoke(0, "add"))
     get = recorder.invoke(invoke(0, "get"))
     assert recorder.depth(0) == 2
-    recorder.complete(get.completed("ok", []))
-    recorder.complete(add.completed("ok"))
+    recorder.complete(get.complete_as("ok", []))
+    recorder.complete(add.complete_as("ok"))
     outer, inner = read_journal(journal.bytes()).operations
     assert (outer.f, inner.f, inner.parent) == ("add", "get", outer.index)
 
@@ -48,7 +48,7 @@ def test_info_also_completes_nested_operations() -> None:
     recorder, journal = scene()
     add = recorder.invoke(invoke(0, "add"))
     recorder.invoke(invoke(0, "put"))
-    recorder.complete(add.completed("info"))
+    recorder.complete(add.complete_as("info"))
     outer, inner = read_journal(journal.bytes()).operations
     assert outer.complete is not None
     assert inner.complete is not None
@@ -59,13 +59,13 @@ def test_info_also_completes_nested_operations() -> None:
 def test_a_completion_in_the_wrong_order_fails() -> None:
     recorder, _ = scene()
     with pytest.raises(AssertionError, match="process 0 completes 'put' but has no running operation"):
-        recorder.complete(invoke(0, "put").completed("ok"))
+        recorder.complete(invoke(0, "put").complete_as("ok"))
     add = recorder.invoke(invoke(0, "add"))
     recorder.invoke(invoke(0, "get"))
     with pytest.raises(AssertionError, match="process 0 completes 'add' while 'get' is open"):
-        recorder.complete(add.completed("ok"))
+        recorder.complete(add.complete_as("ok"))
     with pytest.raises(AssertionError, match="has not invoked it"):
-        recorder.complete(invoke(0, "put").completed("info"))
+        recorder.complete(invoke(0, "put").complete_as("info"))
 
 
 def test_an_event_cannot_complete_an_operation() -> None:
@@ -89,11 +89,11 @@ def test_retired_processes_cannot_record() -> None:
     recorder, journal = scene()
     recorder.invoke(invoke(3, "put"))
     recorder.retire(3)
-    assert recorder.retired(3)
+    assert recorder.is_retired(3)
     with pytest.raises(Retired, match="process 3 was retired and cannot invoke 'get'"):
         recorder.invoke(invoke(3, "get"))
     with pytest.raises(Retired, match="process 3 was retired and cannot complete 'put'"):
-        recorder.complete(invoke(3, "put").completed("ok"))
+        recorder.complete(invoke(3, "put").complete_as("ok"))
     assert len(read_journal(journal.bytes())) == 1
 
 

@@ -47,7 +47,7 @@ from sunder.nemeses.fault import (
 from sunder.nemeses.plan import (
     Scope,
     budget,
-    continued,
+    continue_plan,
     creeping,
     parts,
     scheme,
@@ -114,7 +114,7 @@ def test_faults_are_healed_before_the_family_strikes_again_and_at_the_end(
     first = plan(families, FIVE, 20 * SECOND, 2 * SECOND, Draws(seed))
     other = plan(families, FIVE, 20 * SECOND, 2 * SECOND, Draws(seed + 1), begin_ns=reseed_ns)
     injected = sum(timed.time <= reseed_ns for timed in first)
-    both = continued(first, injected, other, reseed_ns)
+    both = continue_plan(first, injected, other, reseed_ns)
     assert both[:injected] == first[:injected]
     for timed in both:
         fault = timed.fault

@@ -22,8 +22,8 @@ from sunder.nemeses.schedule import (
     TimedOp,
     aimed_at_leader,
     encode_schedule,
+    follow_schedule,
     load_schedule,
-    scripted,
 )
 
 law = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -44,10 +44,12 @@ def run_under_faults() -> History:
         "safety",
         time_limit(
             200 * MS,
-            any_of(stagger(MS // 4, fn("load", load)), scripted(Schedule(concurrency=3, faults=kills))),
+            any_of(
+                stagger(MS // 4, fn("load", load)), follow_schedule(Schedule(concurrency=3, faults=kills))
+            ),
         ),
         "heal",
-        scripted(Schedule(concurrency=3, faults=(TimedFault(0, Restart(("n1",))),))),
+        follow_schedule(Schedule(concurrency=3, faults=(TimedFault(0, Restart(("n1",))),))),
         final,
         concurrency=3,
         answer=imperfect,
@@ -96,7 +98,7 @@ def test_a_schedule_omits_nested_requests_observations_and_final_reads() -> None
 def test_running_a_schedule_repeats_the_run() -> None:
     history = run_under_faults()
     schedule = load_schedule(encode_schedule(recovered(history, 3)))
-    again = simulate("safety", scripted(schedule), "heal", concurrency=3, answer=imperfect)
+    again = simulate("safety", follow_schedule(schedule), "heal", concurrency=3, answer=imperfect)
     healed = history.phases["heal"]
     assert any(isinstance(o.process, int) and o.process > 100 for o in history.operations), (
         "processes were renewed"
@@ -107,8 +109,8 @@ def test_running_a_schedule_repeats_the_run() -> None:
 def test_a_busy_thread_delays_its_next_operations() -> None:
     ops = (*(TimedOp(t, 0, "put", "x", t) for t in (0, 10, 20)), TimedOp(15, 1, "get", "x"))
     h = simulate(
-        scripted(Schedule(concurrency=2, ops=ops)),
-        answer=lambda op: (100 if op.value == 0 else 1, op.completed("ok")),
+        follow_schedule(Schedule(concurrency=2, ops=ops)),
+        answer=lambda op: (100 if op.value == 0 else 1, op.complete_as("ok")),
     )
     assert invocations(h) == [
         (0, 0, "put", "x", 0),
@@ -121,13 +123,13 @@ def test_a_busy_thread_delays_its_next_operations() -> None:
 def test_equal_times_keep_their_order() -> None:
     ops = (TimedOp(5, 1, "b", order=1), TimedOp(5, 0, "c", order=2), TimedOp(5, 2, "a", order=0))
     faults = (TimedFault(5, KILL, order=3),)
-    h = simulate(scripted(Schedule(concurrency=3, ops=ops, faults=faults)), concurrency=3)
+    h = simulate(follow_schedule(Schedule(concurrency=3, ops=ops, faults=faults)), concurrency=3)
     assert [o.f for o in h.operations] == ["a", "b", "c", "kill"]
     assert h.nemesis[0].invoke.value == KILL
 
 
 def test_nothing_more_happens_before_the_end() -> None:
-    h = simulate(scripted(Schedule(ops=(TimedOp(5, 0, "get"),), end=50)), "heal", concurrency=1)
+    h = simulate(follow_schedule(Schedule(ops=(TimedOp(5, 0, "get"),), end=50)), "heal", concurrency=1)
     assert h.events[-1].time == 50
 
 
@@ -225,7 +227,7 @@ def test_a_schedule_is_read_back_unchanged(schedule: Schedule) -> None:
 @law
 @given(schedules)
 def test_every_event_runs_once_in_order_and_never_early(schedule: Schedule) -> None:
-    h = simulate(scripted(schedule), concurrency=3, answer=imperfect)
+    h = simulate(follow_schedule(schedule), concurrency=3, answer=imperfect)
     assert len(h.operations) == len(schedule.ops) + len(schedule.faults)
     for thread in range(3):
         mine = sorted((o for o in schedule.ops if o.thread == thread), key=lambda o: (o.time, o.order))
@@ -237,14 +239,14 @@ def test_every_event_runs_once_in_order_and_never_early(schedule: Schedule) -> N
 @law
 @given(schedules)
 def test_the_schedule_of_a_run_gives_the_same_run(schedule: Schedule) -> None:
-    first = simulate(scripted(schedule), concurrency=3, answer=imperfect)
-    second = simulate(scripted(recovered(first, 3)), concurrency=3, answer=imperfect)
+    first = simulate(follow_schedule(schedule), concurrency=3, answer=imperfect)
+    second = simulate(follow_schedule(recovered(first, 3)), concurrency=3, answer=imperfect)
     assert second.events == first.events
 
 
 def test_with_fast_clients_everything_happens_on_time() -> None:
     ops = tuple(TimedOp(10 * t, t % 2, "get", "x", order=t) for t in range(20))
-    h = simulate(scripted(Schedule(concurrency=2, ops=ops)), answer=quick)
+    h = simulate(follow_schedule(Schedule(concurrency=2, ops=ops)), answer=quick)
     assert [o.invoke.time for o in h.operations] == [o.time for o in ops]
 
 

@@ -14,7 +14,7 @@ from sunder.store.compaction import Compaction
 from sunder.store.config import Config
 from sunder.store.log import DROP, HINT, HINT_DONE, PUT, Log, Recovered
 from sunder.store.metrics import Metrics
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 
 CHECK_MS = 1_000_000_000
 """The interval of disk checks. It is so long that no check happens."""
@@ -108,7 +108,7 @@ class Bench:
         return found[0]
 
     def restore(self, payload: bytes) -> None:
-        name, *value = unpacked(payload)
+        name, *value = unpack_payload(payload)
         match payload[:1]:
             case b"P":
                 self.memory[name] = value[0]
@@ -123,25 +123,25 @@ class Bench:
 
     def payloads(self) -> Iterator[bytes]:
         for id, value in list(self.hints.items()):
-            yield packed(HINT, id.to_bytes(8, "big"), value)
+            yield pack_payload(HINT, id.to_bytes(8, "big"), value)
         for key, value in list(self.memory.items()):
-            yield packed(PUT, key, value)
+            yield pack_payload(PUT, key, value)
 
     def put(self, key: bytes, value: bytes) -> Future:
-        return self._append(packed(PUT, key, value))
+        return self._append(pack_payload(PUT, key, value))
 
     def drop(self, key: bytes) -> Future:
-        return self._append(packed(DROP, key))
+        return self._append(pack_payload(DROP, key))
 
     def hint(self, id: int, value: bytes) -> Future:
-        return self._append(packed(HINT, id.to_bytes(8, "big"), value))
+        return self._append(pack_payload(HINT, id.to_bytes(8, "big"), value))
 
     def done(self, id: int) -> Future:
-        return self._append(packed(HINT_DONE, id.to_bytes(8, "big")))
+        return self._append(pack_payload(HINT_DONE, id.to_bytes(8, "big")))
 
     def _append(self, payload: bytes) -> Future:
         self.restore(payload)
-        future = self.log.append(payload, unpacked(payload)[0])
+        future = self.log.append(payload, unpack_payload(payload)[0])
         assert isinstance(future, Future)
         return future
 

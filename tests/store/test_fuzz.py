@@ -1,6 +1,6 @@
 """Invalid input never stops a node, never causes an exception, and never changes other keys.
 
-Simulated nodes receive it through `Node.http` and `Node.received`, real processes through their sockets.
+Simulated nodes receive it through `Node.http` and `Node.handle_frame`, real processes through their sockets.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from sunder.harness.worlds.world import Silence
 from sunder.store import messages, validation
 from sunder.store.node import Node
 from sunder.store.runtime import BadMessage
-from sunder.store.server.peers import framed
+from sunder.store.server.peers import frame_content
 
 NODES = ("a", "b", "c")
 KEYS = [f"/kv/{garbage.KEPT}/k{i}" for i in range(4)]
@@ -82,7 +82,7 @@ def _throw_in_the_simulator(thrown: list[tuple[str, str, bytes]]) -> None:
 
 def _received(node: Node, frame: bytes) -> None:
     src = "b" if node.config.node == "a" else "a"
-    node.received(src, frame)
+    node.handle_frame(src, frame)
 
 
 _PUT = b"PUT /kv/other/k HTTP/1.1\r\n"
@@ -137,7 +137,7 @@ def _throw_at_processes(
         if way == "http":
             ring.throw(name, content)
         else:
-            parts = [hello("b" if name == "a" else "a", name), framed(content)]
+            parts = [hello("b" if name == "a" else "a", name), frame_content(content)]
             # Send the content in three ways: with the greeting of a peer, with the greeting of an unknown node, or
             # without one.
             ring.throw(

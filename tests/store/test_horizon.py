@@ -83,7 +83,7 @@ async def test_a_hint_that_replaces_another_one_keeps_its_age(c: Scene) -> None:
     other = next(home for home in homes if home not in (dead, holder))
     await c.world.inject(Kill((other,)))
     node = c.nodes[holder]
-    node.membership.departed = lambda target: target == dead
+    node.membership.has_departed = lambda target: target == dead
 
     node.membership.store_for_homes = lambda key, record, since_ns=None: [
         node.hints.store(other, key, record, since_ns)

@@ -11,16 +11,16 @@ from log_bench import Bench
 
 from sunder.harness.worlds.simulator.disk import Platter
 from sunder.harness.worlds.simulator.draws import Draws
-from sunder.store.frames import framed, seed_of
+from sunder.store.frames import encode_frames, seed_of
 from sunder.store.log import PUT, mark
-from sunder.store.replica import packed
+from sunder.store.replica import pack_payload
 
 NAME = "log-000001"
 SEED = seed_of(NAME)
 
 
 def put(key: bytes, value: bytes) -> bytes:
-    return packed(PUT, key, value)
+    return pack_payload(PUT, key, value)
 
 
 def batches(*groups: list[bytes]) -> tuple[bytes, list[int]]:
@@ -28,7 +28,7 @@ def batches(*groups: list[bytes]) -> tuple[bytes, list[int]]:
     content = b""
     ends: list[int] = []
     for group in groups:
-        content += framed([mark(len(content)), *group], SEED, len(content))
+        content += encode_frames([mark(len(content)), *group], SEED, len(content))
         ends.append(len(content))
     return content, ends
 
@@ -103,7 +103,7 @@ def test_records_after_a_hole_at_the_beginning_are_cut_off() -> None:
 
 
 def test_a_frame_inside_a_damaged_value_is_ignored() -> None:
-    inner = framed([mark(0), put(b"a", b"inner")], SEED, 0)
+    inner = encode_frames([mark(0), put(b"a", b"inner")], SEED, 0)
     content, _ = batches([put(b"v", inner)], [put(b"b", b"after")])
     broken = bytearray(content)
     broken[content.index(inner) - 1] ^= 1
@@ -174,11 +174,11 @@ def test_unsynced_returns_a_future_until_a_record_is_durable() -> None:
     bench = Bench()
     bench.start()
     first = bench.put(b"a", b"1")
-    bench.loop.post_ns(bench.loop.now_ns + 1, lambda: seen.append(bench.log.unsynced(b"a")))
-    seen: list[object] = [bench.log.unsynced(b"a"), bench.log.unsynced(b"b")]
+    bench.loop.post_ns(bench.loop.now_ns + 1, lambda: seen.append(bench.log.get_pending_sync(b"a")))
+    seen: list[object] = [bench.log.get_pending_sync(b"a"), bench.log.get_pending_sync(b"b")]
     bench.settle()
     assert seen == [first, None, first]
-    assert bench.log.unsynced(b"a") is None
+    assert bench.log.get_pending_sync(b"a") is None
 
 
 @given(st.integers(0, 2**32))

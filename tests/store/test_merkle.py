@@ -34,13 +34,13 @@ def test_the_order_of_writes_does_not_matter(records: dict[bytes, bytes], random
 @given(st.lists(st.tuples(st.binary(min_size=1, max_size=2), st.none() | st.binary(max_size=8)), max_size=60))
 def test_an_updated_tree_equals_a_new_one(writes: list[tuple[bytes, bytes | None]]) -> None:
     held = TokenRange(RANGES)
-    held.built()
+    held.ensure_tree()
     for key, record in writes:
         if record is None:
             held.drop(key, token(key))
         else:
             held.put(key, token(key), record)
-    updated = held.built()
+    updated = held.ensure_tree()
     anew = tree_of(held.records, updated.depth)
     assert (updated.root, list(updated.leaves)) == (anew.root, list(anew.leaves))
 

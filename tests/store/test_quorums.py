@@ -18,7 +18,7 @@ from sunder.store.hints import Hint
 from sunder.store.log import HINT_DONE
 from sunder.store.messages import ReadDone, WriteDone
 from sunder.store.quorum import Calls
-from sunder.store.replica import packed
+from sunder.store.replica import pack_payload
 
 
 def ignored(_src: str, _answer: Any) -> None:
@@ -29,12 +29,12 @@ def test_only_expected_answers_of_asked_nodes_count() -> None:
     calls, heard = Calls(), list[str]()
     asked = {"a"}
     id = calls.open(lambda src, _: heard.append(src), WriteDone, asked)
-    calls.answered("a", id, ReadDone(id, b""))
-    calls.answered("stranger", id, WriteDone(id))
+    calls.deliver_answer("a", id, ReadDone(id, b""))
+    calls.deliver_answer("stranger", id, WriteDone(id))
     assert heard == []
     asked.add("b")  # asked later
-    calls.answered("a", id, WriteDone(id))
-    calls.answered("b", id, WriteDone(id))
+    calls.deliver_answer("a", id, WriteDone(id))
+    calls.deliver_answer("b", id, WriteDone(id))
     assert heard == ["a", "b"]
 
 
@@ -166,7 +166,7 @@ async def test_a_hint_that_the_log_contains_twice_is_forgotten_after_its_deliver
     record = versions.encode(versions.put(versions.EMPTY, (), 7, 0, b"v"))
     for _ in range(2):
         hints.restore(hints._payload("n2", 99, Hint(b"b/k", record, 0)))
-    hints.restore(packed(HINT_DONE, (99).to_bytes(8, "big"), b"n2"))
+    hints.restore(pack_payload(HINT_DONE, (99).to_bytes(8, "big"), b"n2"))
     assert (hints.pending(), hints.holds(b"b/k")) == ([], False)
 
 

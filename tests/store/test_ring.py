@@ -13,7 +13,7 @@ from sunder.store.ring import (
     Change,
     Ring,
     State,
-    advanced,
+    advance_state,
     decode,
     encode,
     first_owners,
@@ -113,7 +113,7 @@ def test_a_key_has_n_home_replicas_in_every_phase(changes: list[tuple[str, int]]
                 assert set(ring.order(r)[:3]) <= set(ring.holders(r, 3))
             if state.change is None:
                 break
-            state = advanced(state)
+            state = advance_state(state)
         assert set(ring.nodes) == set(members) - ({node} if change.kind == "leave" else set())
 
 
@@ -144,6 +144,6 @@ def test_a_state_is_decoded_unchanged_and_older_ones_are_ignored() -> None:
         1, before.owners, {**before.members, "n6": ""}, "joint", Change("join", "n6", "", before.owners)
     )
     assert decode(encode(joint)) == joint
-    assert ring.adopt(advanced(joint))
+    assert ring.adopt(advance_state(joint))
     assert not ring.adopt(joint)
     assert ring.state.phase == "moved"

@@ -18,7 +18,7 @@ from strangers import hello
 from waiting import wait_for
 
 from sunder.store import messages, versions
-from sunder.store.server.peers import framed
+from sunder.store.server.peers import frame_content
 
 HEAD = "Host: x\r\nContent-Length: {}\r\n\r\n"
 
@@ -135,7 +135,7 @@ def test_an_invalid_message_is_refused_and_the_next_one_is_accepted(ring: NodePr
     key = b"b/after-nonsense"
     record = versions.encode(versions.put(versions.EMPTY, (), 1, 1, b"x"))
     write = messages.encode(messages.Write(1, key, record, "", 0))
-    ring.throw("b", hello("a", "b") + framed(b"abc") + framed(write), port="peer")
+    ring.throw("b", hello("a", "b") + frame_content(b"abc") + frame_content(write), port="peer")
     ring.await_log("b", "refused a message from a: not a valid message")
     _await(lambda: ring.ask("b", "GET", "/admin/replica/b/after-nonsense").status == 200)
     assert "a" in json.loads(ring.ask("b", "GET", "/status").body)["notices"]["messages_refused"]

@@ -86,7 +86,7 @@ def test_an_expiry_removes_exactly_the_expired_values_for_good(held: list[Record
     if due(record, wall_ns) != EXPIRED:
         return
     after = expire(record, 9, wall_ns)
-    stays = {(v.actor, v.counter) for v in record.versions if v.end is True or not v.gone(wall_ns)}
+    stays = {(v.actor, v.counter) for v in record.versions if v.end is True or not v.is_gone(wall_ns)}
     goes = {(v.actor, v.counter) for v in record.versions} - stays
     dots = {(v.actor, v.counter) for v in after.versions}
     assert stays <= dots

@@ -194,7 +194,7 @@ _OF_THE_MACHINE = (
 
 
 @contextmanager
-def opened(path: Path) -> Generator[Outcomes]:
+def open_outcomes(path: Path) -> Generator[Outcomes]:
     """Opens the database of a campaign that somebody else may have written. Raises UsageError if its content is not valid."""
     with closing(Outcomes(path)) as outcomes:
         try:
@@ -202,10 +202,10 @@ def opened(path: Path) -> Generator[Outcomes]:
         except UsageError:
             raise
         except DAMAGES as problem:
-            raise _damaged(path, problem) from None
+            raise _build_damage_error(path, problem) from None
 
 
-def _damaged(path: Path, problem: Exception) -> UsageError:
+def _build_damage_error(path: Path, problem: Exception) -> UsageError:
     what = short(printable(str(problem)), 200)
     return UsageError(f"{path} is damaged, or has content that sunder did not write ({what}): move it away")
 
@@ -243,7 +243,7 @@ class Outcomes:
                 ) from None
             if isinstance(problem, sqlite3.DatabaseError) and code in _OF_THE_MACHINE:
                 raise not_written(path, problem) from None
-            raise _damaged(path, problem) from None
+            raise _build_damage_error(path, problem) from None
 
     def _verify(self) -> None:
         """Reads everything once, so that damage shows now and not at the end of a night. Raises one of DAMAGES."""
@@ -298,7 +298,7 @@ class Outcomes:
         rows = self._ask(f"{_NIGHT} ORDER BY id DESC LIMIT ?", -1 if most is None else most)
         return [_night(row) for row in rows][::-1]
 
-    def untested(self, night: Night) -> dict[str, str]:
+    def find_untested_systems(self, night: Night) -> dict[str, str]:
         """Returns the systems with jobs that could not run in this night, each with the reason."""
         found = self._ask("SELECT system, reason FROM untested WHERE night = ? ORDER BY system", night.id)
         return dict(found.fetchall())
@@ -377,7 +377,7 @@ class Outcomes:
             ).fetchone()
         return self._configurations[s]
 
-    def done(self, night: Night) -> Iterator[str]:
+    def list_done_jobs(self, night: Night) -> Iterator[str]:
         """Yields the keys of the jobs that have an outcome in this night.
 
         Leaves out jobs that failed because of the machine, so that they run again.
@@ -450,17 +450,17 @@ class Outcomes:
         )
         return [Finding(*row) for row in found]
 
-    def unknown(self, night: Night) -> set[tuple[int, int]]:
+    def find_unknown_jobs(self, night: Night) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs without a verdict. Leaves out planted bugs."""
         where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
-    def simulated(self, night: Night) -> set[tuple[int, int]]:
+    def find_simulated_jobs(self, night: Night) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
         where = "night = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
-    def missed(self, night: Night) -> list[Finding]:
+    def find_missed_jobs(self, night: Night) -> list[Finding]:
         """Returns all jobs of the planted bugs that the night did not find."""
         found = self._ask(
             "WITH planted AS (SELECT * FROM job WHERE night = ? AND mutant IS NOT NULL)"
@@ -501,7 +501,7 @@ class Outcomes:
             found.setdefault(night, []).append(bug)
         return found
 
-    def fixed(self, night: Night) -> list[Bug]:
+    def find_fixed_bugs(self, night: Night) -> list[Bug]:
         """Returns the bugs that were marked as fixed during this night."""
         found = self._ask("SELECT about FROM bug WHERE fixed = ? ORDER BY id", night.id)
         return [_bug(about) for (about,) in found]

@@ -102,23 +102,27 @@ def metrics(s: Summary) -> str:
 
     jobs = {f',verdict="{verdict}"': s.clean.get(verdict, 0) for verdict in PRECEDENCE}
     accepted = split("accepted", [entry.accepted for entry in s.entries])
-    bugs = {f",bug={_quoted(e.bug.id)},title={_quoted(message.title(e.bug))}": e.jobs for e in s.entries}
+    bugs = {
+        f",bug={_quote_label(e.bug.id)},title={_quote_label(message.title(e.bug))}": e.jobs for e in s.entries
+    }
     planted = split("found", [Valid.INVALID in counts for counts in s.planted.values()])
-    outages = {f",system={_quoted(o.system)},fault={_quoted(o.fault)}": o.seconds for o in s.outages}
+    outages = {
+        f",system={_quote_label(o.system)},fault={_quote_label(o.fault)}": o.seconds for o in s.outages
+    }
     gauge("exit_code", "Exit code of the latest night; 0 is good.", {"": s.exit_code})
     gauge("jobs", "Jobs of the latest night, by verdict.", jobs)
     gauge("bugs", "Open bugs. Accepted ones are known or muted.", accepted)
     gauge("bug_jobs", "Jobs that show each open bug. The title names the bug's worst failure.", bugs)
     gauge("planted_bugs", "Planted bugs that the latest night tested.", planted)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
-    times = {f",system={_quoted(t.system)}": t.seconds for t in s.convergence if t.agreed}
+    times = {f",system={_quote_label(t.system)}": t.seconds for t in s.convergence if t.agreed}
     gauge("convergence_seconds", "Longest time from the last heal until all replicas agreed.", times)
     gauge("started_seconds", "Start of the latest night, as Unix time.", seconds(s.night.started))
     gauge("finished_seconds", "End of the latest night, as Unix time.", seconds(s.night.finished))
     return "\n".join(lines) + "\n"
 
 
-def _quoted(text: str) -> str:
+def _quote_label(text: str) -> str:
     """Quotes the value of a label. Plugins may use any name for a system or fault."""
     return msgspec.json.encode(text).decode()
 

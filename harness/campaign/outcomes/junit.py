@@ -51,7 +51,7 @@ def xml(s: Summary) -> str:
         Case("systems", f"{system} is tested", Valid.HARNESS_ERROR, reason, reason)
         for system, reason in s.untested.items()
     ]
-    cases += [_planted(bug, tally, whole=s.left == 0) for bug, tally in s.planted.items()]
+    cases += [_build_planted_case(bug, tally, whole=s.left == 0) for bug, tally in s.planted.items()]
     return render(s.name, sorted(cases, key=lambda c: (c.verdict is Valid.VALID, c.group)))
 
 
@@ -73,7 +73,7 @@ def _configuration(counts: list[Count]) -> Case:
     return Case(counts[0].system, counts[0].label, verdict, shown, seconds=seconds)
 
 
-def _planted(bug: str, tally: Counts, *, whole: bool) -> Case:
+def _build_planted_case(bug: str, tally: Counts, *, whole: bool) -> Case:
     ran, found, errors = sum(tally.values()), tally.get(Valid.INVALID, 0), tally.get(Valid.HARNESS_ERROR, 0)
     if found:
         verdict, message = Valid.VALID, f"found in {found} of {ran} jobs"

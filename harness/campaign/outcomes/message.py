@@ -9,7 +9,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.outcomes.database import Bug
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
 from sunder.harness.report.results import is_alarm
-from sunder.harness.report.wording import count, cut, listed
+from sunder.harness.report.wording import count, cut, join_items
 from sunder.history.limits import printable
 
 NAMED_MAX = 3
@@ -45,7 +45,7 @@ def state(s: Summary) -> str:
 def bugs(s: Summary) -> str:
     """Names the bugs to fix, each with the commit that introduced it."""
     named = [f"{title(entry.bug)} ({origin(entry)})" for entry in s.red if not entry.unconfirmed]
-    return f"To fix: {listed(named, NAMED_MAX)}." if named else ""
+    return f"To fix: {join_items(named, NAMED_MAX)}." if named else ""
 
 
 def rest(s: Summary) -> str:
@@ -57,14 +57,14 @@ def rest(s: Summary) -> str:
         parts.append(f"{found} of {count(len(s.planted), 'planted bug')} found")
     if s.gone:
         gone = [f"{title(bug)} ({bug.id})" if bug.commit else title(bug) for bug in s.gone]
-        parts.insert(0, f"Fixed since the last night: {listed(gone, NAMED_MAX)}")
+        parts.insert(0, f"Fixed since the last night: {join_items(gone, NAMED_MAX)}")
     if unconfirmed := [title(entry.bug) for entry in s.red if entry.unconfirmed]:
         parts.insert(
-            0, f"Not seen in this night, but not yet confirmed as fixed: {listed(unconfirmed, NAMED_MAX)}"
+            0, f"Not seen in this night, but not yet confirmed as fixed: {join_items(unconfirmed, NAMED_MAX)}"
         )
     if s.untested:
         reasons = [f"{system} ({reason.rstrip('.')})" for system, reason in s.untested.items()]
-        parts.append(f"not tested: {listed(reasons, NAMED_MAX)}")
+        parts.append(f"not tested: {join_items(reasons, NAMED_MAX)}")
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:

@@ -23,7 +23,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.report import lists, results
 from sunder.harness.report.markup import Markup, el
 from sunder.harness.report.parts import command_box, facts, format_message, picture, table
-from sunder.harness.report.wording import count, listed
+from sunder.harness.report.wording import count, join_items
 
 NIGHTS_MAX = 60
 RELOAD_SECONDS = 20
@@ -51,7 +51,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         facts({"Started": s.night.started, "Ended": nights[-1].finished, "Revision": s.night.revision}),
         el("p", "Running. ", progress, class_="note") if progress else None,
         *(_bug(entry, folder) for entry in s.entries),
-        _tested(s),
+        _render_coverage(s),
         _outages(s),
         _convergence(s),
         _trend(nights, tallies, outcomes),
@@ -85,7 +85,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         el("p", format_message(f"{said[:1].upper()}{said[1:]}.")),
         facts(
             {
-                "Introduced by": _introduced(bug),
+                "Introduced by": _render_commit(bug),
                 "First seen": f"night {entry.since.id}, {entry.since.started[:10]}",
                 "Smallest run": bug.events,
                 "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
@@ -120,7 +120,7 @@ def _configurations(entry: Entry) -> Markup:
     )
 
 
-def _introduced(bug: Bug) -> Markup | str:
+def _render_commit(bug: Bug) -> Markup | str:
     """Names the commit, and links to its page on the forge."""
     if bug.commit is None:
         return bug.between and f"a commit in {bug.between}"
@@ -128,7 +128,7 @@ def _introduced(bug: Bug) -> Markup | str:
     return el("a", str(bug.commit), href=page) if page else str(bug.commit)
 
 
-def _tested(s: Summary) -> Markup:
+def _render_coverage(s: Summary) -> Markup:
     """Returns the part of the page that says what the night tested."""
     return el(
         "section",
@@ -141,7 +141,9 @@ def _tested(s: Summary) -> Markup:
             }
             for name, counts in s.systems.items()
         ),
-        el("p", "Planted bugs found: ", Markup(listed(_found(s), 20)), ".") if s.planted else None,
+        el("p", "Planted bugs found: ", Markup(join_items(_render_planted_bugs(s), 20)), ".")
+        if s.planted
+        else None,
         el(
             "details",
             el("summary", f"{count(len(s.not_run), 'configuration')} did not run in time"),
@@ -160,7 +162,7 @@ def _words(counts: Counts) -> str:
     return ", ".join(f"{jobs:,} {verdict}" for verdict, jobs in counts.items()) or "none"
 
 
-def _found(s: Summary) -> list[Markup]:
+def _render_planted_bugs(s: Summary) -> list[Markup]:
     """Says for each planted bug in how many jobs it was found, and links to these jobs."""
     return [
         _to_jobs(f"{bug} ({counts.get(Valid.INVALID, 0)} of {sum(counts.values())})", f"mutant:{bug}")

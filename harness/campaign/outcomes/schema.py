@@ -146,7 +146,7 @@ def verify(connection: sqlite3.Connection) -> None:
     with closing(sqlite3.connect(":memory:")) as empty:
         empty.executescript(SCHEMA)
         for (table,) in empty.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
-            if (described := _described(empty, table)) != _described(connection, table):
+            if (described := _describe_table(empty, table)) != _describe_table(connection, table):
                 raise ValueError(f"the table {table} has other columns")
             columns, _ = described
             types = [
@@ -161,7 +161,7 @@ def verify(connection: sqlite3.Connection) -> None:
         raise ValueError(f"the table {broken[0]} refers to a missing {broken[2]}")
 
 
-def _described(connection: sqlite3.Connection, table: str) -> list[list[Any]]:
+def _describe_table(connection: sqlite3.Connection, table: str) -> list[list[Any]]:
     """Returns the columns of a table, and its references to other tables."""
     return [
         connection.execute(f"PRAGMA {what}({table})").fetchall()

@@ -203,7 +203,7 @@ def summarise(
     planned = [*planned]
     settings = {job.digest: job.settings for job in planned}
     counts = tuple(outcomes.counts(night))
-    untested = outcomes.untested(night)
+    untested = outcomes.find_untested_systems(night)
     day = date.fromisoformat(night.started[:10])
 
     def entry(bug: Bug) -> Entry:
@@ -238,7 +238,7 @@ def summarise(
         entries=tuple(
             sorted(entries, key=lambda e: (e.accepted, PRECEDENCE.index(e.verdict), not e.new, -e.jobs))
         ),
-        gone=tuple(outcomes.fixed(night)),
+        gone=tuple(outcomes.find_fixed_bugs(night)),
         counts=counts,
         left=left,
         not_run=tuple(sorted({job.label for job in planned} - tested)),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from sunder.harness.campaign import config, notes
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes import message, summary
-from sunder.harness.campaign.outcomes.database import opened
+from sunder.harness.campaign.outcomes.database import open_outcomes
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.config.settings import UsageError, unknown
 from sunder.harness.config.yaml_text import read_yaml
@@ -81,7 +81,7 @@ def open_bugs(campaign: Path, decided: dict[str, notes.Note]) -> tuple[summary.E
     """Returns the bugs of the latest night. Returns nothing if no night has run here."""
     if not (campaign / DATABASE).is_file():
         return ()
-    with opened(campaign / DATABASE) as outcomes:
+    with open_outcomes(campaign / DATABASE) as outcomes:
         night = outcomes.last()
         return summary.summarise(campaign, outcomes, night, notes=decided).entries if night else ()
 

@@ -128,7 +128,7 @@ def campaign(
     flags = [word for option, value in options.items() if value is not None for word in (option, value)]
     resuming = shlex.join(["sunder", "campaign", str(file), *flags, *plugins.words(), "--resume"])
     with (
-        clusters.connected(cluster, screen.note) as machines,
+        clusters.connect_machines(cluster, screen.note) as machines,
         closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
         frozen(running.revision),
     ):

@@ -38,7 +38,7 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
     known = tuple(plugins.system_in(name) if name.endswith(".py") else name for name in names)
     command = shlex.join(["sunder", *running.arguments()])
     rows: list[measured.Row] = []
-    for design in plan.named(known):
+    for design in plan.select_designs(known):
         rows.append(measured.row(design, _run(design, output, seed)))
         _write(rows, output, command)
         if lost := summary(rows[-1]):

@@ -69,7 +69,7 @@ def explain(
         raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
     with allowed.history(), allowed.step("explain"):
         chosen = found[(number or 1) - 1]
-        lines = chosen.explained()
+        lines = chosen.explain_steps()
     screen.prose(f"{number or 1}  {chosen}")
     for text in lines:
         screen.prose(f"    {text}")

@@ -11,7 +11,7 @@ from rich.filesize import decimal as file_size
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.outcomes.database import NotWritten, opened
+from sunder.harness.campaign.outcomes.database import NotWritten, open_outcomes
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.config.settings import UsageError
 from sunder.harness.judging import run_files
@@ -91,7 +91,7 @@ def deletable(root: Path, keep: int) -> Iterator[Path]:
 
 def _fixed(campaign: Path) -> list[str]:
     try:
-        with opened(campaign / DATABASE) as outcomes:
+        with open_outcomes(campaign / DATABASE) as outcomes:
             return outcomes.fixed_runs()
     except (UsageError, NotWritten):
         return []  # keep everything, because the database is damaged or from another release, or the disk is full

@@ -83,7 +83,7 @@ def _of_run(path: Path, output: Path | None) -> Path:
     saved = results.read_run(path)
     history = read_journal(saved.folder / run_files.HISTORY)
     if saved.results is None or not saved.results.results:
-        found = results.judged(history.header, judge(history, saved.settings.checkers))
+        found = results.build_results(history.header, judge(history, saved.settings.checkers))
         saved = replace(saved, results=found)
     logs = results.read_logs(saved.folder)
     return write_report(saved, history, logs, command=results.repeating(saved), output=output)
@@ -100,7 +100,7 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
     with allowed.history(), allowed.step("report"):
         page = render(
             history,
-            results.judged(history.header, result),
+            results.build_results(history.header, result),
             {},
             title=file.name,
             command="",

@@ -321,7 +321,7 @@ def interrupted(recording: Recording, *, as_json: bool) -> int:
         return exits.INTERRUPTED
     bad = decision.verdict is Valid.INVALID
     found = msgspec.structs.replace(
-        results.judged(history.header, decision),
+        results.build_results(history.header, decision),
         verdict=Valid.INVALID if bad else Valid.UNKNOWN,
         message=f"Interrupted after {len(history)} events; {decision.message if bad else 'no anomaly so far'}",
     )
@@ -386,9 +386,9 @@ def print_result(
             screen.prose(f"    error: {error}")
     if tested := coverage.in_words(history, found.obligations, found.results):
         screen.prose(f"tested   {tested}")
-    if cost := costs.measured(found.results):
+    if cost := costs.read_costs(found.results):
         screen.out(f"down     {costs.in_words(cost)}")
-    if time := agreement.measured(found.results):
+    if time := agreement.read_agreement(found.results):
         screen.out(f"agreed   {agreement.in_words(time)}")
     for verdict in found.results:
         if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):

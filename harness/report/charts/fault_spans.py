@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import faults_without_effect, links_still_cut, struck
-from sunder.harness.report.charts.fault_text import describe_fault, requested
+from sunder.checkers.health.faults import faults_without_effect, find_strike, links_still_cut
+from sunder.harness.report.charts.fault_text import describe_fault, read_fault
 from sunder.harness.report.wording import cut, duration, integer, mapping, names, plain, seconds
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, Op
@@ -188,21 +188,21 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     known = FAMILY_OF.get(fault.f, "other")
     family = FAMILY[known].color or known if known in FAMILY else known
     evidence = mapping(fault.complete.value) if fault.complete is not None else {}
-    wanted = requested(fault)
+    wanted = read_fault(fault)
     effects, label = describe_fault(wanted, history.header.nodes) if wanted else ({}, fault.f)
     if aim := fault.invoke.meta.get("aim"):
         label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
     instant = wanted is not None and is_instant(wanted)
     heal = None if instant else _heal(later, fault, set(effects))
-    begun = struck(history, fault) or (fault.index, fault.invoke.time)
+    begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     ended_by = fault if family == "other" or instant else heal
-    end, healed_ns = (struck(history, ended_by) if ended_by is not None else None) or (NEVER, None)
+    end, healed_ns = (find_strike(history, ended_by) if ended_by is not None else None) or (NEVER, None)
     claimed = evidence.get("verified") is True
     verified = claimed and fault.index not in doubts
     # `doubts` has the faults that were injected correctly, but had no effect.
     doubt = "" if verified else doubts[fault.index] if claimed else _doubt(evidence)
     if family == "membership":
-        end, healed_ns = _settled(fault, later, refused=bool(doubt))
+        end, healed_ns = _find_end_of_change(fault, later, refused=bool(doubt))
     # A heal reports the hits of the fault that it ends. So does a newer fault that replaces a fault of the same family.
     replaces = getattr(FAULTS.get(fault.f), "heal", None) in REPLACED and not instant
     hits = None if replaces else evidence.get("fired")
@@ -245,7 +245,9 @@ def _doubt(evidence: Mapping[str, Any]) -> str:
     return "it changed nothing" if before and before == after else ""
 
 
-def _settled(change: Operation, later: list[Operation], *, refused: bool) -> tuple[int, int | None]:
+def _find_end_of_change(
+    change: Operation, later: list[Operation], *, refused: bool
+) -> tuple[int, int | None]:
     """Returns the history line and the time at which a membership change ended."""
     if refused and change.complete is not None:
         return change.complete.index, change.complete.time

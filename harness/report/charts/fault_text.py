@@ -12,7 +12,7 @@ from sunder.nemeses.base import Link
 TEXT_MAX = 160
 
 
-def requested(o: Operation) -> faults.Fault | None:
+def read_fault(o: Operation) -> faults.Fault | None:
     """Returns the fault of a nemesis operation. Returns None if another tool recorded the operation in its own format."""
     try:
         return msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Fault)
@@ -22,7 +22,7 @@ def requested(o: Operation) -> faults.Fault | None:
 
 def label(o: Operation) -> str:
     """Describes an operation of the nemesis: the fault or heal, and the nodes that it affects."""
-    fault = requested(o)
+    fault = read_fault(o)
     if fault is not None:
         return describe_fault(fault, ())[1]
     return o.f if o.invoke.value is None else f"{o.f} {plain(o.invoke.value, TEXT_MAX)}"
@@ -48,11 +48,11 @@ def describe_fault(fault: faults.Fault, nodes: Sequence[str]) -> tuple[dict[str,
         case faults.Replace(dead=dead, node=node):
             return {dead: f"replaced by {node}", node: f"replaces {dead}"}, f"replace {dead} by {node}"
         case faults.Skew():
-            words = {n: _signed(ns) for n, ns in fault.offsets_ns.items() if ns}
-            return {n: f"{fault.effect} {word}" for n, word in words.items()}, _joined(name, words)
+            words = {n: _format_signed(ns) for n, ns in fault.offsets_ns.items() if ns}
+            return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
         case faults.Drift():
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
-            return {n: f"{fault.effect} {word}" for n, word in words.items()}, _joined(name, words)
+            return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))
             ends = "end of " * isinstance(fault, faults.EndCustom)
@@ -66,11 +66,11 @@ def describe_fault(fault: faults.Fault, nodes: Sequence[str]) -> tuple[dict[str,
             return effects, " ".join((name, *hit)) + _parameters(fault)
 
 
-def _signed(ns: int) -> str:
+def _format_signed(ns: int) -> str:
     return f"{'+' if ns >= 0 else '−'}{duration(abs(ns))}"
 
 
-def _joined(fault: str, words: Mapping[str, str]) -> str:
+def _join_nodes(fault: str, words: Mapping[str, str]) -> str:
     return " ".join((fault, *(f"{node} {word}" for node, word in words.items())))
 
 
@@ -151,15 +151,20 @@ def _partition(fault: faults.Partition, nodes: Sequence[str]) -> tuple[dict[str,
     blocked = set(fault.blocked)
     effects = _by_node(blocked, nodes, "cut from", "cannot reach", "not reached by")
     both = {(a, b) for a, b in blocked if (b, a) in blocked}
-    said = "; ".join((*_separated(both, nodes), *_separated(blocked - both, nodes, "cannot reach")))
+    said = "; ".join(
+        (
+            *_describe_blocked_links(both, nodes),
+            *_describe_blocked_links(blocked - both, nodes, "cannot reach"),
+        )
+    )
     refused = "; connections are refused" * (fault.mode == "reject")
     return effects, f"{'' if both else 'one-way '}partition ({cut(said, TEXT_MAX)}{refused})"
 
 
-def _separated(links: Collection[Link], nodes: Sequence[str], verb: str = "") -> Iterator[str]:
+def _describe_blocked_links(links: Collection[Link], nodes: Sequence[str], verb: str = "") -> Iterator[str]:
     """Describes all blocked links in a few sentences. Without `verb`, the links are blocked in both directions.
 
-    >>> list(_separated({("n1", "n3"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")}, ("n1", "n2", "n3")))
+    >>> list(_describe_blocked_links({("n1", "n3"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")}, ("n1", "n2", "n3")))
     ['n3 is cut off from n1 and n2']
     """
     unreachable = {node: tuple(n for n in nodes if (node, n) in links) for node in nodes}

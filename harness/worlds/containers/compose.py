@@ -112,7 +112,7 @@ def read_project(path: Path) -> Project:
 
 @lru_cache(maxsize=4)
 def _read_unchanged(path: Path, _changed_ns: int) -> Project:
-    content = _resolved(path) or _interpolated(read_yaml(path), _variables(path.parent), path)
+    content = _resolve_file(path) or _interpolate_variables(read_yaml(path), _variables(path.parent), path)
     services = {name: _mapping(each) for name, each in _mapping(content.get("services")).items()}
     groups = {name: _replicas(path, _service(path, name, each), each) for name, each in services.items()}
     if not any(groups.values()):
@@ -146,7 +146,7 @@ def _replicas(path: Path, service: Service, written: Mapping[str, Any]) -> list[
     ]
 
 
-def _resolved(path: Path) -> dict[str, Any]:
+def _resolve_file(path: Path) -> dict[str, Any]:
     """Returns the content of the file after `docker compose` has resolved it. Returns an empty dict if this plugin is not
     installed.
     """
@@ -182,13 +182,13 @@ def _of_file(file: Path) -> dict[str, str]:
     """Reads a file with one variable on each line."""
     lines = (line.strip().removeprefix("export ") for line in file.read_text().splitlines())
     pairs = _pairs(line for line in lines if line and line[0] != "#")
-    return {name: _unquoted(value) for name, value in pairs.items()}
+    return {name: _unquote_value(value) for name, value in pairs.items()}
 
 
-def _unquoted(text: str) -> str:
+def _unquote_value(text: str) -> str:
     """Removes quotes and comments, as shells do.
 
-    >>> _unquoted('"a # b" # c'), _unquoted("a#b # c")
+    >>> _unquote_value('"a # b" # c'), _unquote_value("a#b # c")
     ('a # b', 'a#b')
     """
     quoted = re.match(r"""\s*(["'])(.*?)\1""", text)
@@ -203,10 +203,10 @@ _LOGIN = re.compile(r"://[^/\s]*@")
 """Finds a user name or password in an address, such as `postgres://me:secret@db`."""
 
 
-def _interpolated(value: Any, variables: Mapping[str, str], path: Path) -> Any:
+def _interpolate_variables(value: Any, variables: Mapping[str, str], path: Path) -> Any:
     """Replaces `$NAME`, `${NAME}` and `${NAME:-default}`."""
 
-    def replaced(found: re.Match[str]) -> str:
+    def replace_variable(found: re.Match[str]) -> str:
         name, how, other = found[1] or found[2], found[3] or "", found[4] or ""
         if name is None:
             return "$"
@@ -220,12 +220,12 @@ def _interpolated(value: Any, variables: Mapping[str, str], path: Path) -> Any:
 
     match value:
         case str():
-            return _VARIABLE.sub(replaced, value)
+            return _VARIABLE.sub(replace_variable, value)
         case dict():
             items = cast("dict[str, Any]", value).items()
-            return {key: _interpolated(each, variables, path) for key, each in items}
+            return {key: _interpolate_variables(each, variables, path) for key, each in items}
         case list():
-            return [_interpolated(each, variables, path) for each in cast("list[Any]", value)]
+            return [_interpolate_variables(each, variables, path) for each in cast("list[Any]", value)]
         case _:
             return value
 
@@ -237,7 +237,7 @@ def _service(path: Path, name: str, written: dict[str, Any]) -> Service:
         if (words := given.pop(key, None)) is not None:
             options[key] = shlex.split(words) if isinstance(words, str) else [str(word) for word in words]
     environment: dict[str, str] = {}
-    for file in _listed(given.pop("env_file", None)):
+    for file in _as_list(given.pop("env_file", None)):
         named = path.parent / str(_mapping(file)["path"] if isinstance(file, dict) else file)
         if not named.is_file():
             raise UsageError(f"{path}: there is no {named}, which the service {name} needs")
@@ -247,13 +247,13 @@ def _service(path: Path, name: str, written: dict[str, Any]) -> Service:
         options["extra_hosts"] = _pairs(extra, ":")
     if sysctls := given.pop("sysctls", None):
         options["sysctls"] = _pairs(sysctls)
-    if tmpfs := _listed(given.pop("tmpfs", None)):
+    if tmpfs := _as_list(given.pop("tmpfs", None)):
         options["tmpfs"] = {place: rest for place, _, rest in (str(each).partition(":") for each in tmpfs)}
     if limits := given.pop("ulimits", None):
         options["ulimits"] = [_limit(key, each) for key, each in _mapping(limits).items()]
     if check := given.pop("healthcheck", None):
         options["healthcheck"] = _health(check)
-    volumes = [_volume(path, each) for each in _listed(given.pop("volumes", None))]
+    volumes = [_volume(path, each) for each in _as_list(given.pop("volumes", None))]
     copied = [each for each in volumes if _is_copied(each)]
     build = given.pop("build", "")
     after = _mapping(given.pop("depends_on", None))
@@ -331,7 +331,7 @@ def _health(given: Mapping[str, Any]) -> dict[str, Any]:
     return {"test": test, **times, **({"retries": int(given["retries"])} if "retries" in given else {})}
 
 
-def _listed(given: Any) -> list[Any]:
+def _as_list(given: Any) -> list[Any]:
     return [] if given is None else cast("list[Any]", given) if isinstance(given, list) else [given]
 
 

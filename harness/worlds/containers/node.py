@@ -134,7 +134,7 @@ class ContainerNode(RunningNode):
             (each.partition("=")[2] for each in seen["Config"]["Env"] if each.startswith(VERSION)), ""
         )
 
-    async def restarted(self) -> str | None:
+    async def detect_restart(self) -> str | None:
         if not await self._has_new_process():
             return None
         if not self._has_ended:
@@ -217,7 +217,7 @@ class ContainerNode(RunningNode):
     async def state(self) -> State:
         seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
         # While the engine waits before it restarts a container, the container counts as running, but has no process.
-        self.has_network = seen["Pid"] == self.pid != 0  # `restarted` finds the network of a new process
+        self.has_network = seen["Pid"] == self.pid != 0  # `detect_restart` finds the network of a new process
         return "paused" if seen["Paused"] else "running" if seen["Pid"] else "dead"
 
     async def stays_dead(self) -> bool:

@@ -69,7 +69,7 @@ class Containers(Provider):
         self._image = image_tag
         self._services = {node: Service(name=node) for node in self._nodes} | (project or Project()).services
         """The service that runs in each container. Helper containers are not listed."""
-        self._mechanisms = diagnosis.needed(families)
+        self._mechanisms = diagnosis.select_mechanisms(families)
         self._leave_running = leave_running
         self._isolated = isolated
         self._subnets: dict[str, IPv4Network] = {}

@@ -51,7 +51,7 @@ def reap_containers(
     nothing, and returns what would be removed. `wait_seconds` is the maximum time to spend on the leftovers of each
     run.
     """
-    found = _labelled(client, RUN_LABEL)
+    found = _find_labelled(client, RUN_LABEL)
     dead: set[str] = set()
     living: set[str] = set()
     for part in found:
@@ -80,7 +80,9 @@ def remove(
     """
     deadline = time.monotonic() + wait_seconds
     is_first = True
-    while (found := _labelled(client, f"{RUN_LABEL}={run}")) and (is_first or time.monotonic() < deadline):
+    while (found := _find_labelled(client, f"{RUN_LABEL}={run}")) and (
+        is_first or time.monotonic() < deadline
+    ):
         is_first = False
         # Networks and volumes can be removed only after their containers.
         for of_containers in (True, False):
@@ -90,7 +92,7 @@ def remove(
     return found
 
 
-def _labelled(client: Engine, label: str) -> list[Leftover]:
+def _find_labelled(client: Engine, label: str) -> list[Leftover]:
     """Returns all containers, networks and volumes with this label, and the unnamed images of unfinished builds."""
     wanted = {"label": label}
     api: Any = client.api

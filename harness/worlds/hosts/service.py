@@ -98,7 +98,7 @@ class ServiceNode(RunningNode):
             raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")
         return await self.remote.check_output(f"tail -c +{self._skipped + 1} {quote(self.log_file)}", LOG_S)
 
-    async def restarted(self) -> str | None:
+    async def detect_restart(self) -> str | None:
         if await self.state() != "dead" or not await self._find():
             return None
         await self._write_pid()

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from sunder.harness.worlds.kubernetes.cluster import Cluster, KubernetesProblem, Pod
-from sunder.harness.worlds.nodes.agent import packed
+from sunder.harness.worlds.nodes.agent import pack_agents
 from sunder.harness.worlds.nodes.agents.host import HOME, LEASE, RUN
 from sunder.harness.worlds.nodes.agents.pods import MACHINE, SERVICE_PORT
 from sunder.harness.worlds.nodes.lease import LEASE_S, Lease
@@ -335,7 +335,7 @@ class Helpers:
         return [job["metadata"] for job in found["items"]]
 
     def _install(self, pod: str) -> None:
-        content = packed()
+        content = pack_agents()
         with self._shell(pod, f"head -c {len(content)} | ( {INSTALL} ) 2>&1") as shell:
             shell.settimeout(START_S)
             shell.sendall(content)

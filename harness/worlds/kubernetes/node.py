@@ -95,7 +95,7 @@ class PodNode(RunningNode):
         """Waits until Kubernetes has started the container again. Deletes the pod if that is faster."""
         deadline = time.monotonic() + BACKOFF_S
         is_replaced = False
-        while not (is_new := await self._found()) and not await self._runs():
+        while not (is_new := await self._try_find()) and not await self._runs():
             if self._helpers.is_cut_off(self.pod.machine):
                 return False  # the API server learns of the new container when the machine is connected again
             if (
@@ -114,14 +114,14 @@ class PodNode(RunningNode):
             await asyncio.sleep(POLL_S_MAX)
         return is_new
 
-    async def _found(self) -> bool:
+    async def _try_find(self) -> bool:
         """Like `_find`, but returns False while the helper on a new machine is still starting."""
         try:
             return await self._find()
         except RemoteBroken:
             return False
 
-    async def restarted(self) -> str | None:
+    async def detect_restart(self) -> str | None:
         if await self._runs() or not await self._find():
             return None
         return await self._exit(self.pod) if self.keeps_network else POD_DELETED

@@ -103,7 +103,7 @@ class Objects:
         for each in self._described:
             if (other := each["metadata"].get("namespace", namespace)) != namespace:
                 raise KubernetesProblem(
-                    f"{_called(each)} of {self._path} belongs to the namespace {other}: add --namespace {other}."
+                    f"{_name_object(each)} of {self._path} belongs to the namespace {other}: add --namespace {other}."
                 )
         if kept := self._remaining():
             raise KubernetesProblem(
@@ -113,7 +113,7 @@ class Objects:
 
     def create(self) -> None:
         """Creates the objects. Raises KubernetesProblem if this fails. Call `end` even after an error."""
-        described = ", ".join(map(_called, self._described))
+        described = ", ".join(map(_name_object, self._described))
         screen.note(
             f"creating in {self._cluster.context}, namespace {self._cluster.namespace}, until the end of the run: {described}"
         )
@@ -124,7 +124,7 @@ class Objects:
                 each["spec"]["persistentVolumeClaimRetentionPolicy"] = {"whenDeleted": "Delete"}
             if self._call("create", each, body=each) is None:
                 raise KubernetesProblem(
-                    f"{_called(each)} of {self._path} does not belong to a namespace, or its kind is unknown. So sunder cannot "
+                    f"{_name_object(each)} of {self._path} does not belong to a namespace, or its kind is unknown. So sunder cannot "
                     "remove it after the run: move it to another file, and apply that file with `kubectl`."
                 )
 
@@ -170,21 +170,21 @@ class Objects:
     def _remaining(self) -> str:
         """Waits until the objects, their pods and their volumes are gone. Returns the name of one that stays, or ""."""
         deadline = time.monotonic() + REMOVAL_S
-        made = [_described("Pod", node) for node in self._nodes]
+        made = [_describe_object("Pod", node) for node in self._nodes]
         for each in self._described:
             if each["kind"] == "StatefulSet":
                 templates = each["spec"].get("volumeClaimTemplates", ())
                 volumes = [
                     f"{template['metadata']['name']}-{pod}" for template in templates for pod in _pods(each)
                 ]
-                made += [_described("PersistentVolumeClaim", volume) for volume in volumes]
+                made += [_describe_object("PersistentVolumeClaim", volume) for volume in volumes]
         for each in (*self._described, *made):
             while found := self._call("read", each, name=each["metadata"]["name"]):
                 # Wait for objects that are being deleted, and for objects with an owner, which Kubernetes removes after
                 # the owner.
                 is_leaving = found["metadata"].keys() & {"deletionTimestamp", "ownerReferences"}
                 if not is_leaving or time.monotonic() > deadline:
-                    return _called(each)
+                    return _name_object(each)
                 time.sleep(POLL_S)
         return ""
 
@@ -202,9 +202,9 @@ class Objects:
         return self._cluster.ask(f"{verb}_namespaced_{kind}", **options)
 
 
-def _described(kind: str, name: str) -> dict[str, Any]:
+def _describe_object(kind: str, name: str) -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}}
 
 
-def _called(described: dict[str, Any]) -> str:
+def _name_object(described: dict[str, Any]) -> str:
     return f"{described['kind']} {described['metadata']['name']}"

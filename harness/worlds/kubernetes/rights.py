@@ -23,7 +23,7 @@ def manifests(namespace: str, account: str, created: str = "") -> list[dict[str,
     `created` is the manifest of a database that tests create.
     """
 
-    def named(kind: str, name: str, group: str = "") -> dict[str, Any]:
+    def build_object(kind: str, name: str, group: str = "") -> dict[str, Any]:
         version = f"{group}/v1" if group else "v1"
         return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}}
 
@@ -37,10 +37,10 @@ def manifests(namespace: str, account: str, created: str = "") -> list[dict[str,
         for api, resources, verbs in (*RULES, *creates, *([volumes] if created else []))
     ]
     return [
-        named("ServiceAccount", account),
-        {**named("Role", account, group), "rules": rules},
+        build_object("ServiceAccount", account),
+        {**build_object("Role", account, group), "rules": rules},
         {
-            **named("RoleBinding", account, group),
+            **build_object("RoleBinding", account, group),
             "roleRef": {"apiGroup": group, "kind": "Role", "name": account},
             "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": namespace}],
         },

@@ -32,7 +32,7 @@ class Agent:
     async def install(self) -> None:
         """Copies all agents to the node."""
         await self.node.remote.check_output(
-            f"mkdir -p {HOME} && tar -xz --no-same-owner -C {HOME}", content=packed()
+            f"mkdir -p {HOME} && tar -xz --no-same-owner -C {HOME}", content=pack_agents()
         )
 
     async def start(self, *arguments: str) -> None:
@@ -95,6 +95,6 @@ class Agent:
 
 
 @cache
-def packed() -> bytes:
+def pack_agents() -> bytes:
     """Returns a compressed tar archive of all agents."""
     return pack({"agents": Path(agents.__file__).parent})

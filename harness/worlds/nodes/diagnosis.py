@@ -22,7 +22,7 @@ ALWAYS = (
 _SEPARATOR = "--- sunder ---"
 
 
-def needed(families: tuple[str, ...]) -> list[type[Mechanism]]:
+def select_mechanisms(families: tuple[str, ...]) -> list[type[Mechanism]]:
     """Returns the mechanisms that inject these families of faults."""
     return [each for each in MECHANISMS if set(each.families) & set(families)]
 

@@ -17,7 +17,7 @@ from sunder.harness.worlds.nodes.listener import Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import NodeProblem, Remote, Reply, print_file, write_file
-from sunder.harness.worlds.processes import Signal, State, sent
+from sunder.harness.worlds.processes import Signal, State, describe_signal
 from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, Exit
 from sunder.history.generator import NEVER
 
@@ -70,7 +70,7 @@ LOGGER = logging.getLogger(__name__)
 
 
 @contextlib.contextmanager
-def explained(name: str, reason: Callable[[], str]) -> Generator[None]:
+def explain_delay(name: str, reason: Callable[[], str]) -> Generator[None]:
     """Logs a warning that says why `name` is not ready, if the `with` block takes longer than WARN_S."""
 
     def warn() -> None:
@@ -285,7 +285,7 @@ class RunningNode:
             return
         asked_ns = time.monotonic_ns()
         ended: list[tuple[str, str]] = []
-        replaced = await self.restarted()
+        replaced = await self.detect_restart()
         if replaced is not None:
             self._record([] if self._has_ended else [("", replaced)], self._cause)
             self._begin(self._running_ns)
@@ -380,7 +380,7 @@ class RunningNode:
         if BEGUN in self.program.command:
             await self.remote.run(f": >{BEGUN}")
 
-    async def restarted(self) -> str | None:
+    async def detect_restart(self) -> str | None:
         """Finds out whether another program, such as a service manager, has started the program again since the last call.
 
         Returns None if not. Otherwise, returns how the program had exited, or "" if that is unknown.
@@ -411,7 +411,7 @@ class RunningNode:
             async with self._watching:
                 with contextlib.suppress(NodeProblem):
                     await self._notice_exits()  # the signal must not hide an earlier crash
-                self._cause = sent(name)
+                self._cause = describe_signal(name)
         await self._send(name)
 
     async def _send(self, name: Signal) -> None:

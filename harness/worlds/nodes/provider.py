@@ -127,7 +127,7 @@ def pack(
     Leaves out folders whose paths end with one of the texts in `left_out`.
     """
 
-    def changed(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    def adjust_entry(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
         if entry.name.endswith(("__pycache__", *left_out)):
             return None
         if not owned:
@@ -142,7 +142,7 @@ def pack(
         tarfile.open(fileobj=zipped, mode="w") as tar,
     ):
         for path, file in files.items():
-            tar.add(file.resolve(), arcname=path.lstrip("/") or ".", filter=changed)
+            tar.add(file.resolve(), arcname=path.lstrip("/") or ".", filter=adjust_entry)
     return content.getvalue()
 
 

@@ -56,7 +56,7 @@ class Remote:
         """
         await self._one_command.acquire()
         running = asyncio.ensure_future(self._answer(command, timeout_s, content))
-        running.add_done_callback(self._finished)
+        running.add_done_callback(self._on_command_end)
         try:
             await asyncio.wait([running])
         except asyncio.CancelledError:
@@ -64,7 +64,7 @@ class Remote:
             raise
         return running.result()
 
-    def _finished(self, command: asyncio.Future[Reply]) -> None:
+    def _on_command_end(self, command: asyncio.Future[Reply]) -> None:
         self._one_command.release()
         # Read the exception. Otherwise, asyncio would log an error.
         _ = command.cancelled() or command.exception()

@@ -17,9 +17,9 @@ import uvloop
 from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.machine import limits
 from sunder.harness.machine.processes import interruptible
-from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
+from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode, explained
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode, explain_delay
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, Program, Programs
 from sunder.harness.worlds.nodes.provider import Provider
@@ -133,7 +133,8 @@ class NodesWorld:
                 self._nodes = {name: self._nodes[name] for name in self.nodes}
                 self._processes = Processes(self._nodes, self.now_ns)
                 self._mechanisms = [
-                    each(self._nodes, self.now_ns, lambda: self.seed) for each in needed(self._families)
+                    each(self._nodes, self.now_ns, lambda: self.seed)
+                    for each in select_mechanisms(self._families)
                 ]
                 for each in self._mechanisms:
                     await each.set_up()
@@ -176,7 +177,7 @@ class NodesWorld:
         self._ready[node.name].set()
 
     async def _await_node(self, node: RunningNode) -> None:
-        with explained(node.name, lambda: node.obstacle):
+        with explain_delay(node.name, lambda: node.obstacle):
             is_ready = await node.answers(node.program.start_seconds)
         if not is_ready:
             raise NotReady(f"{node.name} does not answer: {node.obstacle}; {await node.log_end()}")
@@ -312,10 +313,11 @@ class NodesWorld:
             unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
         down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
         return alarms.Processes(
-            tuple(self._timed(each) for node in self._nodes.values() for each in node.exits), down
+            tuple(self._convert_exit_times(each) for node in self._nodes.values() for each in node.exits),
+            down,
         )
 
-    def _timed(self, ended: alarms.Exit) -> alarms.Exit:
+    def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
         """Returns an exit with the times of the run."""
         zero_ns = self._started_ns or 0
         return msgspec.structs.replace(

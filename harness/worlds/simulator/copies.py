@@ -9,7 +9,7 @@ from sunder.store import versions
 from sunder.store.frames import Reader
 from sunder.store.log import DROP, PUT, inventory
 from sunder.store.node import Node
-from sunder.store.replica import packed, unpacked
+from sunder.store.replica import pack_payload, unpack_payload
 from sunder.store.versions import EMPTY, Record, Version
 from sunder.workloads.body import id_of
 
@@ -32,16 +32,16 @@ class Copies:
         node = self.nodes.get(name)
         if node is None or missing(node, key, node.replica.record(key), record):
             return False
-        if node.log.unsynced(key) is None:
+        if node.log.get_pending_sync(key) is None:
             return True
         platter = self._machines[name].platter
-        if is_on_disk(platter, packed(b"", key, versions.encode(record))):
+        if is_on_disk(platter, pack_payload(b"", key, versions.encode(record))):
             return True
         return not missing(node, key, durable(platter, key), record)
 
     def is_unsynced(self, name: str, key: bytes) -> bool:
         """Whether the latest record of a key is not durable on this node yet."""
-        return name in self.nodes and self.nodes[name].log.unsynced(key) is not None
+        return name in self.nodes and self.nodes[name].log.get_pending_sync(key) is not None
 
     def hinting(self, home: str, key: bytes, record: Record) -> list[str]:
         """Returns the nodes that keep this record or a newer one as a durable hint for `home`."""
@@ -51,8 +51,8 @@ class Copies:
             if node.hints.holds(key) and not node.hints.frozen
             for target, of, hint in node.hints.pending()
             if (target, of) == (home, key) and not missing(node, key, versions.decode(hint), record)
-            # The key and the record are next to each other in the log, as in `packed`.
-            if is_on_disk(self._machines[name].platter, packed(b"", key, hint))
+            # The key and the record are next to each other in the log, as in `pack_payload`.
+            if is_on_disk(self._machines[name].platter, pack_payload(b"", key, hint))
         ]
 
     def holds(self, name: str, key: bytes, record: Record) -> bool:
@@ -63,11 +63,11 @@ class Copies:
         hinted = node.hints.record(key)
         return self.has(name, key, record) or (hinted is not None and not missing(node, key, hinted, record))
 
-    def described(self, key: bytes) -> dict[str, str]:
+    def describe_key(self, key: bytes) -> dict[str, str]:
         """Describes what each node has stored for a key."""
         found: dict[str, str] = {}
         for name, node in sorted(self.nodes.items()):
-            unsynced = " (not synced yet)" if node.log.unsynced(key) is not None else ""
+            unsynced = " (not synced yet)" if node.log.get_pending_sync(key) is not None else ""
             record = _text(node.replica.record(key))
             hints = [
                 f"a hint for {target}: {_text(versions.decode(hint))}"
@@ -90,7 +90,7 @@ def setting(node: Node, key: bytes, name: str) -> Any:
     return getattr(node.config, name) if own is None else own
 
 
-def homes(node: Node, key: bytes) -> tuple[tuple[str, ...], ...]:
+def find_home_replicas(node: Node, key: bytes) -> tuple[tuple[str, ...], ...]:
     """Returns the home replicas of a key, as this node knows them.
 
     While the token range moves, there are two groups: the old and the new home replicas.
@@ -126,7 +126,7 @@ def durable(platter: Platter, key: bytes) -> Record:
     for segment in inventory(sorted(files))[0]:
         for payload in payloads(_Files(files), segment.name, len(files[segment.name])):
             if payload is not None and payload[:1] in (PUT, DROP):
-                name, *record = unpacked(payload)
+                name, *record = unpack_payload(payload)
                 if name == key:
                     found = record[0] if record else b""
     return versions.decode(found) if found else EMPTY

@@ -122,7 +122,7 @@ class Platter:
         """Whether no fault slows the disk down or makes it fail."""
         return not (self.full or self.fsyncs_to_fail) and self.slowed_by == 1
 
-    def unsynced(self) -> int:
+    def count_unsynced(self) -> int:
         """The number of writes and name changes that are not durable."""
         files = {id(file): file for file in (*self.names.values(), *self.durable_names.values())}
         return sum(len(file.writes) for file in files.values()) + len(self.pending)
@@ -315,7 +315,7 @@ class SimDisk:
         done = Future(loop.ready, self._gate.failed)
         when_ns = loop.now_ns + self._platter.sync_ns(loop.now_ns)
         upto = file.synced + len(file.writes)
-        ended = self._synced
+        ended = self._finish_sync
         if self._platter.fsyncs_to_fail:
             self._platter.fsyncs_to_fail -= 1
             ended = self._sync_failed
@@ -328,7 +328,7 @@ class SimDisk:
         file.sync(upto, failed=True)
         done.set_exception(DiskError("cannot fsync: Input/output error"))
 
-    def _synced(self, file: _File, upto: int, done: Future) -> None:
+    def _finish_sync(self, file: _File, upto: int, done: Future) -> None:
         # To save time, add only the last synced write to the trace. If two runs differ in an earlier write, they also
         # differ in a frame or response, and the trace contains all frames and responses.
         covered = file.writes[upto - file.synced - 1][1] if upto > file.synced else b""

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
-from sunder.harness.worlds.simulator.copies import homes, missing
+from sunder.harness.worlds.simulator.copies import find_home_replicas, missing
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store.node import Node
 from sunder.store.versions import Version
@@ -47,7 +47,7 @@ class Horizons:
     def is_due(self, now_ns: int) -> bool:
         return now_ns - self._looked_ns >= LOOK_EVERY_NS
 
-    def recovered(self, name: str, now_ns: int) -> None:
+    def note_start(self, name: str, now_ns: int) -> None:
         """Says that a node has started."""
         if name in self._skewed or self._machines[name].deviation.at(now_ns):
             self._unsure.add(name)
@@ -81,13 +81,13 @@ class Horizons:
                     yield name, each, why
 
     def _differences(self, key: bytes) -> Iterator[Difference]:
-        groups = homes(next(iter(self._nodes.values())), key)
+        groups = find_home_replicas(next(iter(self._nodes.values())), key)
         nodes = {name: self._nodes[name] for name in groups[0] if name in self._nodes}
         if len(groups) > 1 or len({node.replica.load(key) for node in nodes.values()}) < 2:
             return
         records = {name: node.replica.record(key) for name, node in nodes.items()}
         for holder, lacking in permutations(nodes, 2):
-            if nodes[holder].log.unsynced(key) is None:
+            if nodes[holder].log.get_pending_sync(key) is None:
                 for value in missing(nodes[holder], key, records[lacking], records[holder]):
                     if value.end is False:  # a tombstone or an expired value may be gone for a good reason
                         yield Difference(key, value, holder, lacking)

@@ -169,7 +169,7 @@ class FaultInjector:
                 }
             case "lose-unsynced":
                 # A power loss that loses nothing tests no more than a kill. So a single unsynced write never survives.
-                written_back = details["written_back"] and platter.unsynced() > 1
+                written_back = details["written_back"] and platter.count_unsynced() > 1
                 machine.lost_at_death = platter.power_loss(now_ns, written_back=written_back)
                 machine.booted_ns = now_ns
                 return {"lost": {"changes": machine.lost_at_death}}
@@ -196,7 +196,7 @@ class FaultInjector:
             case _:
                 pass  # `cut-power` does nothing here, because the node dies before its next sync completes
         return {
-            "unsynced": platter.unsynced(),
+            "unsynced": platter.count_unsynced(),
             "at_risk": platter.at_risk(),
             "failed": platter.failed,
             "late": platter.late,

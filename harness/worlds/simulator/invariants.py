@@ -14,7 +14,7 @@ from typing import cast
 
 import msgspec
 
-from sunder.harness.worlds.simulator.copies import Copies, homes, missing, payloads, setting
+from sunder.harness.worlds.simulator.copies import Copies, find_home_replicas, missing, payloads, setting
 from sunder.harness.worlds.simulator.horizons import KEYS_MAX, Horizons
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Machine
@@ -95,15 +95,15 @@ class Invariants:
         """Checks an invariant that the node `name` reports now."""
         match invariant:
             case invariants.Acknowledged():
-                self._acknowledged(name, invariant)
+                self._check_write(name, invariant)
             case invariants.Answered():
-                self._answered(name, invariant)
+                self._check_read(name, invariant)
             case invariants.Failed():
-                self._failed(name, invariant)
+                self._check_failure(name, invariant)
             case invariants.HintDeleted():
                 self._hint_deleted(name, invariant)
             case invariants.Fetched():
-                self._fetched(name)
+                self._check_fetch(name)
             case invariants.CopyDeleted():
                 self._copy_deleted(name, invariant)
             case invariants.TombstoneRemoved():
@@ -113,8 +113,8 @@ class Invariants:
             case invariants.DiskChecked():
                 self._disk_checked(name)
             case invariants.Recovered():
-                self._recovered(name)
-                self._horizons.recovered(name, self._now_ns())
+                self._check_recovery(name)
+                self._horizons.note_start(name, self._now_ns())
             case _:
                 raise AssertionError(invariant)
         # Nodes show their horizon all the time. Check it now, because a timer of its own would change the run.
@@ -127,7 +127,7 @@ class Invariants:
 
     # Requests
 
-    def _acknowledged(self, name: str, write: invariants.Acknowledged) -> None:
+    def _check_write(self, name: str, write: invariants.Acknowledged) -> None:
         """At least PW home replicas have the write themselves. At least W have it, or another node keeps a durable hint
         for them.
         """
@@ -137,14 +137,14 @@ class Invariants:
         w, pw = (int(query.get(quorum) or setting(node, key, quorum)) for quorum in ("w", "pw"))
         value = [v for v in record.versions if not v.deleted and v.body == write.request.body]
         at_home = True
-        for group in homes(node, key):
+        for group in find_home_replicas(node, key):
             have: list[str] = []
             # Start with the nodes that have synced this key, because searching the disks of the others is slow.
             for home in sorted(group, key=lambda home: self._copies.is_unsynced(home, key)):
                 if len(have) < max(w, pw) and self._copies.has(home, key, record):
                     have.append(home)
-            if len(have) < pw and not node.ring.version and not self._excused(name):
-                self._broken("unsafe-write", name, key, value, f"{_only(have)} (PW={pw})")
+            if len(have) < pw and not node.ring.version and not self._is_excused(name):
+                self._report_broken("unsafe-write", name, key, value, f"{_only(have)} (PW={pw})")
             if len(have) >= w:
                 continue
             at_home = False
@@ -152,15 +152,15 @@ class Invariants:
             served = [*have, *(home for home, nodes in hints.items() if nodes)]
             # Several hints on one node count as one copy, because a single fault can destroy them.
             copies = {*have, *(node for nodes in hints.values() for node in nodes)}
-            if min(len(served), len(copies)) < w and not self._excused(name):
-                self._broken("unsafe-write", name, key, value, f"{_only(sorted(copies))} (W={w})")
+            if min(len(served), len(copies)) < w and not self._is_excused(name):
+                self._report_broken("unsafe-write", name, key, value, f"{_only(sorted(copies))} (W={w})")
         later = [each for each in self._written.get(key, ()) if missing(node, key, record, each.record)]
         self._written[key] = [
             *later,
             Written(record, w, self._now_ns(), node.ring.state.replaced, node.ring.version, at_home),
         ]
 
-    def _answered(self, name: str, read: invariants.Answered) -> None:
+    def _check_read(self, name: str, read: invariants.Answered) -> None:
         """If read repair is blocking, R nodes have the result or a newer value."""
         self._succeeded += 1
         node, key, record = self._nodes[name], read.key, read.record
@@ -175,10 +175,10 @@ class Invariants:
                     return
         # A node may have delivered and deleted its hint since it answered the read.
         deleted_ns = self._deleted_ns.get(key, -RECENTLY_NS)
-        if self._now_ns() - deleted_ns >= RECENTLY_NS and not self._excused(name):
-            self._broken("unrepaired-read", name, key, record.versions, f"{_only(have)} (R={r})")
+        if self._now_ns() - deleted_ns >= RECENTLY_NS and not self._is_excused(name):
+            self._report_broken("unrepaired-read", name, key, record.versions, f"{_only(have)} (R={r})")
 
-    def _failed(self, name: str, failed: invariants.Failed) -> None:
+    def _check_failure(self, name: str, failed: invariants.Failed) -> None:
         """Requests rarely fail if they can reach enough nodes all the time."""
         node, key, query = self._nodes[name], failed.key, failed.request.query
         config, reads = node.config, failed.request.method == "GET"
@@ -187,8 +187,8 @@ class Invariants:
         # fallback nodes are asked too late.
         if node.ring.version or 3 * config.replica_timeout_ms > timeout_ms:
             return
-        reached = self._reachability.reached(name, timeout_ms * 1_000_000)
-        at_home = [home for home in homes(node, key)[0] if home in reached]
+        reached = self._reachability.find_reachable(name, timeout_ms * 1_000_000)
+        at_home = [home for home in find_home_replicas(node, key)[0] if home in reached]
         quorums = (
             int(query.get(each) or setting(node, key, each))
             for each in (("r", "pr") if reads else ("w", "pw"))
@@ -205,7 +205,7 @@ class Invariants:
         self._needless += 1
         allowed = NEEDLESS_MAX + self._succeeded // SUCCESSES_PER_FAILURE
         if self._needless > allowed and not self._reported["needless-failures"]:
-            self._broken("needless-failures", name, None, (), f"{self._needless} requests")
+            self._report_broken("needless-failures", name, None, (), f"{self._needless} requests")
 
     # Copies that a node gives up
 
@@ -222,7 +222,7 @@ class Invariants:
         without = target
         for view in self._nodes.values():
             members = view.ring.state.members
-            current = {home for group in homes(view, key) for home in group if home in members}
+            current = {home for group in find_home_replicas(view, key) for home in group if home in members}
             if target in current:
                 continue
             unserved = [
@@ -233,22 +233,22 @@ class Invariants:
             if not unserved:
                 return
             without = unserved[0]
-        if not self._destroyed(name):
+        if not self._may_be_destroyed(name):
             held = self._nodes[without].replica.record(key)
             lost = missing(self._nodes[name], key, held, record)
             why = "has neither this value nor a newer one" if lost else "has not synced it to its disk yet"
-            self._broken("lost-hint", name, key, lost or record.versions, f"{without} {why}")
+            self._report_broken("lost-hint", name, key, lost or record.versions, f"{without} {why}")
 
-    def _fetched(self, name: str) -> None:
+    def _check_fetch(self, name: str) -> None:
         """A new home replica has each write that W old home replicas had before the membership change."""
         node = self._nodes[name]
-        for key, writes in self._written.items() if not self._excused(name) else ():
-            old, new = (*homes(node, key), ())[:2]
+        for key, writes in self._written.items() if not self._is_excused(name) else ():
+            old, new = (*find_home_replicas(node, key), ())[:2]
             for written in writes if name in new and name not in old else ():
                 lost = missing(node, key, node.replica.record(key), written.record)
                 before = written.at_home and written.w >= node.config.w and written.ring < node.ring.version
                 if lost and before and self._lasts(written, node):
-                    self._broken("incomplete-move", name, key, lost, "")
+                    self._report_broken("incomplete-move", name, key, lost, "")
 
     def _copy_deleted(self, name: str, copy: invariants.CopyDeleted) -> None:
         """Each acknowledged write of the key still has W copies on the members. Hints count as copies."""
@@ -258,8 +258,8 @@ class Invariants:
             values = tuple(v for v in written.record.versions if not v.deleted)
             record = msgspec.structs.replace(written.record, versions=values)
             others = [each for each in node.ring.nodes if self._copies.holds(each, key, record)]
-            if len(others) < written.w and self._lasts(written, node) and not self._excused(name):
-                self._broken("early-deletion", name, key, values, f"{_only(others)} (W={written.w})")
+            if len(others) < written.w and self._lasts(written, node) and not self._is_excused(name):
+                self._report_broken("early-deletion", name, key, values, f"{_only(others)} (W={written.w})")
 
     def _tombstone_removed(self, name: str, removed: invariants.TombstoneRemoved) -> None:
         """No member has a value that the tombstone had replaced."""
@@ -279,7 +279,7 @@ class Invariants:
             found = (*held.replica.record(key).versions, *(held.hints.record(key) or EMPTY).versions)
             old = [v for v in found if not v.deleted and v.counter <= replaced.get(v.actor, 0)]
             if old:
-                self._broken("early-removal", name, key, old, f"{other} still has it")
+                self._report_broken("early-removal", name, key, old, f"{other} still has it")
                 return
 
     def _clock_shortened(self, name: str, clock: invariants.ClockShortened) -> None:
@@ -288,16 +288,18 @@ class Invariants:
         entries = {actor for actor, _, _ in record.clock}
         needed = [version for version in record.versions if version.actor not in entries]
         if needed:
-            self._broken("cut-clock", name, clock.key, needed, "the clock needs the entry of this value")
+            self._report_broken(
+                "cut-clock", name, clock.key, needed, "the clock needs the entry of this value"
+            )
         elif len(entries) < most:
             why = f"only {len(entries)} of {most} allowed entries are left"
-            self._broken("cut-clock", name, clock.key, record.versions, why)
+            self._report_broken("cut-clock", name, clock.key, record.versions, why)
 
     def _horizons_shown(self) -> None:
         """No difference between a node and another home replica is older than the node's consistency horizon."""
         too_low = self._horizons.too_low([*islice(self._written, KEYS_MAX)], self._now_ns())
         for name, difference, why in islice(too_low, 1):
-            self._broken("low-horizon", name, difference.key, [difference.value], why)
+            self._report_broken("low-horizon", name, difference.key, [difference.value], why)
 
     # Disks
 
@@ -307,17 +309,17 @@ class Invariants:
         before_ns, self._checked_ns[name] = self._checked_ns.get(name, -1), self._now_ns()
         for segment in node.log.segments[:-1] if 0 <= damaged_ns < before_ns else ():
             if None in payloads(node.runtime.disk, segment.name, segment.size):
-                self._broken("unrepaired-damage", name, None, (), f"{segment.name} is still damaged")
+                self._report_broken("unrepaired-damage", name, None, (), f"{segment.name} is still damaged")
                 return
 
-    def _recovered(self, name: str) -> None:
+    def _check_recovery(self, name: str) -> None:
         """The node has the same records and hints as before the restart, except those that were not durable yet."""
         machine, now_ns = self._machines[name], self._now_ns()
         new = cast("Node", machine.node)
         old, self._nodes[name] = self._nodes.get(name), new
         since_ns, self._recovered_ns[name] = self._recovered_ns.get(name, now_ns), now_ns
         self._checked_ns.pop(name, None)
-        self._reachability.changed()
+        self._reachability.note_change()
         if old is None:
             return
         if machine.damaged_ns > since_ns:
@@ -325,18 +327,20 @@ class Invariants:
             return
         before, after = dict(old.replica.items()), dict(new.replica.items())
         for key in before | after:
-            if before.get(key) != after.get(key) and old.log.unsynced(key) is None:
+            if before.get(key) != after.get(key) and old.log.get_pending_sync(key) is None:
                 lost = missing(new, key, new.replica.record(key), old.replica.record(key))
                 if lost:
-                    self._broken("forgotten-data", name, key, lost, "which was on its disk")
+                    self._report_broken("forgotten-data", name, key, lost, "which was on its disk")
                 else:
-                    self._broken("undone-change", name, key, new.replica.record(key).versions, "")
+                    self._report_broken("undone-change", name, key, new.replica.record(key).versions, "")
                 return
         hints = set(new.hints.pending())
         for target, key, record in old.hints.pending() if not old.hints.frozen else ():
             if (target, key, record) not in hints:
                 lost = versions.decode(record).versions
-                self._broken("forgotten-data", name, key, lost, f"which it had stored as a hint for {target}")
+                self._report_broken(
+                    "forgotten-data", name, key, lost, f"which it had stored as a hint for {target}"
+                )
                 return
 
     # Excuses and reports
@@ -346,13 +350,13 @@ class Invariants:
         destroyed_ns = max(machine.damaged_ns for machine in self._machines.values())
         return written.at_ns > destroyed_ns and written.replaced == node.ring.state.replaced
 
-    def _excused(self, maker: str) -> bool:
+    def _is_excused(self, maker: str) -> bool:
         """Whether a replaced node or a destroyed disk may explain missing copies."""
         paused = self._has_resumed(maker)
         rings = [node.ring.state for node in self._nodes.values()]
-        return any(ring.dead or (paused and ring.replaced) for ring in rings) or self._destroyed(maker)
+        return any(ring.dead or (paused and ring.replaced) for ring in rings) or self._may_be_destroyed(maker)
 
-    def _destroyed(self, maker: str) -> bool:
+    def _may_be_destroyed(self, maker: str) -> bool:
         """Whether a fault may have destroyed copies that the node `maker` relied on when it reported the invariant."""
         since_ns = -1 if self._has_resumed(maker) else self._now_ns() - RECENTLY_NS
         return any(machine.damaged_ns > since_ns for machine in self._machines.values())
@@ -361,7 +365,9 @@ class Invariants:
         """Whether a node was paused recently. It may then rely on outdated information."""
         return self._machines[name].resumed_ns > self._now_ns() - RECENTLY_NS
 
-    def _broken(self, kind: str, name: str, key: bytes | None, values: Iterable[Version], why: str) -> None:
+    def _report_broken(
+        self, kind: str, name: str, key: bytes | None, values: Iterable[Version], why: str
+    ) -> None:
         self._reported[kind] += 1
         if self._reported[kind] <= REPORTED_MAX:
             self.report(
@@ -371,7 +377,7 @@ class Invariants:
                     key=None if key is None else key.partition(b"/")[2].decode("utf-8", "replace"),
                     ids=tuple(id_of(version.body) for version in values if not version.deleted),
                     why=why,
-                    stored={} if key is None else self._copies.described(key),
+                    stored={} if key is None else self._copies.describe_key(key),
                 )
             )
 

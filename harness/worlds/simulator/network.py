@@ -93,7 +93,7 @@ class Network:
             link.gate = gate
             link.update_clear()
 
-    def died(self, node: str) -> int:
+    def disconnect_node(self, node: str) -> int:
         """Breaks all connections of a node that has died. Returns the number of lost frames.
 
         All frames to the node are lost. Some of the frames that it had sent still arrive.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from sunder.harness.worlds.processes import Signal, State, sent
+from sunder.harness.worlds.processes import Signal, State, describe_signal
 from sunder.harness.worlds.simulator.draws import Draws, moment
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
@@ -68,7 +68,7 @@ class SimProcess:
             return
         match name:
             case "KILL":
-                self.exits.append((self.loop.now_ns, sent("KILL")))
+                self.exits.append((self.loop.now_ns, describe_signal("KILL")))
                 self.kill()
             case "TERM":
                 # A paused process receives the signal when it resumes.
@@ -85,7 +85,7 @@ class SimProcess:
             return
         machine = self.machine
         process = machine.process = self.runtime()
-        process.ended = self._ended
+        process.ended = self._on_exit
         machine.serving = machine.stopping = False
         now_ns = self.loop.now_ns
         delay_ns = self.draws.between(START_NS_MIN, START_NS_MAX, "start", machine.name, moment(now_ns))
@@ -132,7 +132,7 @@ class SimProcess:
         machine.process = machine.node = None
         machine.serving = False
         machine.lost_at_death += (
-            self.network.died(machine.name) + len(machine.calls) + len(process.tasks.living)
+            self.network.disconnect_node(machine.name) + len(machine.calls) + len(process.tasks.living)
         )
         for call in machine.calls:
             call.connection_lost()
@@ -158,11 +158,11 @@ class SimProcess:
 
     def _end_soon(self, process: SimRuntime, delay_ns: int = 0) -> None:
         """Ends the process from the event loop. The process cannot end itself, because the current task belongs to it."""
-        self.loop.post_ns(self.loop.now_ns + delay_ns, self._ended, process, gate=process.gate)
+        self.loop.post_ns(self.loop.now_ns + delay_ns, self._on_exit, process, gate=process.gate)
 
-    def _ended(self, process: SimRuntime) -> None:
+    def _on_exit(self, process: SimRuntime) -> None:
         if self.machine.process is process:
-            self.exits.append((self.loop.now_ns, sent("TERM") if self.machine.stopping else ""))
+            self.exits.append((self.loop.now_ns, describe_signal("TERM") if self.machine.stopping else ""))
             self.kill()
 
     def _terminate(self, process: SimRuntime) -> None:
@@ -172,7 +172,7 @@ class SimProcess:
             return
         machine.stopping = True
         if not machine.serving:
-            self._ended(process)
+            self._on_exit(process)
             return
         machine.serving = False
         process.tasks.spawn(self._shut_down(process), "stop")
@@ -185,7 +185,7 @@ class SimProcess:
         deadline_ns = self.loop.now_ns + DRAIN_NS_MAX
         while machine.calls and self.loop.now_ns < deadline_ns:
             await process.sleep(DRAIN_POLL_NS)
-        machine.lost_at_death += self.network.died(machine.name)
+        machine.lost_at_death += self.network.disconnect_node(machine.name)
         self._end_soon(process, CLOSE_NS_MAX)
         assert machine.node is not None, "a machine that serves clients must have a node"
         await machine.node.stop()

@@ -20,21 +20,21 @@ class Reachability:
         self._apart_until_ns: dict[tuple[str, str], int] = {}
         """For each pair of nodes, the last time at which they could not reach each other."""
 
-    def changed(self) -> None:
+    def note_change(self) -> None:
         """Must be called after each change of the nodes or their links."""
         self._apart_until_ns |= dict.fromkeys(self._apart, self._now_ns())
-        self._apart = {(a, b) for a, b in permutations(self._machines, 2) if not self._connected(a, b)}
+        self._apart = {(a, b) for a, b in permutations(self._machines, 2) if not self._are_connected(a, b)}
 
-    def reached(self, name: str, duration_ns: int) -> list[str]:
+    def find_reachable(self, name: str, duration_ns: int) -> list[str]:
         """Returns the nodes that `name` could always reach during the last `duration_ns`, including itself."""
         since_ns = self._now_ns() - duration_ns - STALLED_NS
         return [
             other
             for other in self._machines
-            if self._apart_until_ns.get((name, other), -1) < since_ns and self._connected(name, other)
+            if self._apart_until_ns.get((name, other), -1) < since_ns and self._are_connected(name, other)
         ]
 
-    def _connected(self, one: str, other: str) -> bool:
+    def _are_connected(self, one: str, other: str) -> bool:
         """Whether both nodes run, and no fault affects their disks or the links between them."""
         return (
             self._links[one][other].clear

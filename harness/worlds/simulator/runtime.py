@@ -16,7 +16,7 @@ from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.harness.worlds.world import Refused, Silence
-from sunder.store.api import traced
+from sunder.store.api import format_traceback
 from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime
 
@@ -167,13 +167,13 @@ class SimRuntime:
         self._check = check
         self.born = moment(loop.now_ns)
         """The start time of this process, rounded. No two processes of a node have the same one."""
-        self.gate = Gate(partial(self._failed, "a callback"))
+        self.gate = Gate(partial(self._log_failure, "a callback"))
         self.ended: Callable[[SimRuntime], None] = lambda process: None
         """A function that is called if the process exits without a signal."""
         self.clock = SimClock(loop, machine)
         self.net = SimNet(loop, network, machine.name, self.gate, trace)
         self.disk = SimDisk(loop, self.gate, machine.platter, trace)
-        self.tasks = Tasks(loop.ready, self._failed)
+        self.tasks = Tasks(loop.ready, self._log_failure)
         self._loop = loop
         self._machine = machine
         self._draws = Draws(seed, "node", machine.name)
@@ -227,8 +227,8 @@ class SimRuntime:
         # The current task belongs to the process, so it cannot end the process. Let the event loop do this.
         self._loop.post_ns(self._loop.now_ns, self.ended, self)
 
-    def _failed(self, what: str, problem: BaseException) -> None:
-        self.log(f"{what} failed:\n{traced(problem)}")
+    def _log_failure(self, what: str, problem: BaseException) -> None:
+        self.log(f"{what} failed:\n{format_traceback(problem)}")
 
 
 class SimTransport:
@@ -259,7 +259,7 @@ class SimTransport:
         call = Call(payload, future, self._reply)
         now_ns = loop.now_ns
         arrives_ns = now_ns + self._request_ns(now_ns)
-        heappush(loop.heap, (arrives_ns, loop.sequence(), self._arrived, (call,), None))
+        heappush(loop.heap, (arrives_ns, loop.sequence(), self._on_arrival, (call,), None))
         timeout = loop.call_at_ns(now_ns + timeout_ns, call.fail, Silence("no answer in time"))
         self._busy = True
         try:
@@ -271,7 +271,7 @@ class SimTransport:
     def close(self) -> None:
         self._closed = True
 
-    def _arrived(self, call: Call) -> None:
+    def _on_arrival(self, call: Call) -> None:
         """Handles the arrival of a request at the node.
 
         The request is refused if the process is dead, and waits if the process is paused.

@@ -67,7 +67,7 @@ class Situations:
             )
         )
 
-    def reached(self) -> dict[str, bool]:
+    def list_reached(self) -> dict[str, bool]:
         """Returns for each of the `SITUATIONS` whether it occurred. The dict is empty if no node has reported an invariant."""
         if not self._events:
             return {}

@@ -219,7 +219,7 @@ class SimWorld:
 
     async def inject(self, fault: Fault, until_ns: int = NEVER) -> Evidence:
         evidence = await self._faults.inject(fault)
-        self._reachability.changed()
+        self._reachability.note_change()
         return evidence
 
     def addresses(self) -> dict[str, str]:

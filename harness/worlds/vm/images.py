@@ -30,7 +30,7 @@ def find_images(project: Project) -> tuple[Project, dict[str, str], dict[str, Pa
     places: dict[Path, str] = {}
     services: dict[str, Service] = {}
 
-    def moved(service: Service, path: str) -> str:
+    def move_path(service: Service, path: str) -> str:
         source = Path(path)
         if not source.exists():
             return path
@@ -57,10 +57,12 @@ def find_images(project: Project) -> tuple[Project, dict[str, str], dict[str, Pa
             image=_name(service, project),
             build={},
             volumes=tuple(
-                f"{moved(service, source) if source[0] == '/' and colon else source}{colon}{target}"
+                f"{move_path(service, source) if source[0] == '/' and colon else source}{colon}{target}"
                 for source, colon, target in volumes
             ),
-            copies={target: Path(moved(service, str(source))) for target, source in service.copies.items()},
+            copies={
+                target: Path(move_path(service, str(source))) for target, source in service.copies.items()
+            },
         )
     return Project(services=services), images, {place: path for path, place in places.items()}
 

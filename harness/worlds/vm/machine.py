@@ -106,10 +106,10 @@ class EmulatedMachine:
         """
         self.outputs = outputs
         control = outputs / "control"
-        console = "stdio,signal=off" if has_terminal else f"file,path={_escaped(outputs / 'console')}"
+        console = "stdio,signal=off" if has_terminal else f"file,path={_escape_commas(outputs / 'console')}"
         mode = "replay" if recording.is_file() else "record"
         sleep = "on" if has_terminal else "off"
-        clock = f"shift=0,align=off,sleep={sleep},rr={mode},rrfile={_escaped(recording)}"
+        clock = f"shift=0,align=off,sleep={sleep},rr={mode},rrfile={_escape_commas(recording)}"
         self._memory: int | None = None
         if state is not None:
             memory_mb = (state / MEMORY).stat().st_size >> 20
@@ -117,7 +117,7 @@ class EmulatedMachine:
             memory_mb = MEMORY_MB * (2 if (folder / FILES).stat().st_size > FILES_MB * 1_000_000 else 1)
         if state is not None and not saves:
             # Machines that continue from the same state share its memory, except for the pages that they change.
-            memory = f"mem-path={_escaped(state / MEMORY)},share=off"
+            memory = f"mem-path={_escape_commas(state / MEMORY)},share=off"
         else:
             self._memory = os.memfd_create("machine")
             if state is not None:
@@ -134,13 +134,13 @@ class EmulatedMachine:
             *("-device", "ib700", "-action", "watchdog=pause"),
             *("-kernel", str(folder / KERNEL), "-append", ARGUMENTS),
             *("-chardev", f"{console},id=console", "-serial", "chardev:console"),
-            *("-chardev", f"file,id=answer,path={_escaped(outputs / 'answer')}"),
+            *("-chardev", f"file,id=answer,path={_escape_commas(outputs / 'answer')}"),
             *("-device", "isa-serial,chardev=answer,index=1"),
-            *("-qmp", f"unix:{_escaped(control)},server=on,wait=off"),
+            *("-qmp", f"unix:{_escape_commas(control)},server=on,wait=off"),
         ]
         for name, content in inputs.items():
             (outputs / name).write_bytes(content)
-            command += ["-fw_cfg", f"name=opt/{name},file={_escaped(outputs / name)}"]
+            command += ["-fw_cfg", f"name=opt/{name},file={_escape_commas(outputs / name)}"]
         if state is None:
             command += ["-initrd", str(folder / FILES)]
         else:
@@ -179,7 +179,7 @@ class EmulatedMachine:
                 return connection
             except OSError:
                 if self._process.poll() is not None:
-                    raise self._ended() from None
+                    raise self._build_exit_error() from None
                 time.sleep(0.02)
 
     def _ask(self, command: str, **arguments: Any) -> Any:
@@ -214,7 +214,7 @@ class EmulatedMachine:
             except ConnectionError:
                 part = b""
             if not part:
-                raise self._ended()
+                raise self._build_exit_error()
             self._received += part
         line, _, self._received = self._received.partition(b"\n")
         return json.loads(line)
@@ -258,7 +258,7 @@ class EmulatedMachine:
         with (state / MEMORY).open("wb") as file:
             _copy(self._memory, file.fileno())
 
-    def _ended(self) -> MachineProblem:
+    def _build_exit_error(self) -> MachineProblem:
         """Returns the exception to raise when QEMU has exited early.
 
         It quotes QEMU's error messages. If there are none, it quotes the end of the machine's console.
@@ -307,6 +307,6 @@ def _copy(source: int, target: int) -> None:
             os.pwrite(target, block, at)
 
 
-def _escaped(path: Path) -> str:
+def _escape_commas(path: Path) -> str:
     """Doubles each comma in the path, because a single comma ends a value in QEMU's options."""
     return str(path).replace(",", ",,")

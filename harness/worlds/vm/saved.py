@@ -66,7 +66,7 @@ def answer(
     At the end, puts a recording of the machine into the folder `recordings`. If this folder already has a recording
     from the same state, repeats that recording instead. Ignores recordings from other computers.
     """
-    folder, state = prepared(content, nodes, requests[:-1], note)
+    folder, state = prepare_machine(content, nodes, requests[:-1], note)
     written = b""
 
     def look() -> bool:
@@ -98,7 +98,7 @@ def answer(
 
 def shell(content: Content, nodes: bytes, requests: Sequence[bytes], note: Callable[[str], None]) -> None:
     """Sends requests, as `answer` does. The last one opens a shell in the machine, on this process's terminal."""
-    folder, state = prepared(content, nodes, requests[:-1], note)
+    folder, state = prepare_machine(content, nodes, requests[:-1], note)
     size = "{} {}".format(*shutil.get_terminal_size()).encode()
     inputs = {"request": requests[-1], "terminal": size}
     with (
@@ -108,7 +108,7 @@ def shell(content: Content, nodes: bytes, requests: Sequence[bytes], note: Calla
         machine.use()
 
 
-def prepared(
+def prepare_machine(
     content: Content, nodes: bytes, requests: Sequence[bytes], note: Callable[[str], None]
 ) -> tuple[Path, Path]:
     """Returns the machine's folder, and the state after these requests. Creates both if necessary.

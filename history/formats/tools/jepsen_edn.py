@@ -24,7 +24,7 @@ Fields = tuple[int | str, str, str, Any, int, dict[str, Any]]
 
 def read_jepsen_edn(body: bytes) -> Events:
     """Reads the events of a file. Raises Malformed if the file is damaged."""
-    text = edn.decoded(body)
+    text = edn.decode_text(body)
     starts: list[int] = []
     events = Events(lambda row: edn.line_of(text, starts[row]))
     opened = edn.start(text, 0)

@@ -11,7 +11,7 @@ import msgspec
 from sunder.history.formats.events import JSON, Events, Format, starts_like
 from sunder.history.formats.tools.jepsen_edn import fields
 from sunder.history.history import Malformed
-from sunder.history.journal import UNDECODABLE, said
+from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.stored import LINES
 
 _ARRAY = msgspec.json.Decoder(list[dict[str, Any]])
@@ -27,7 +27,7 @@ def read_jepsen_json(body: bytes) -> Events:
         ops = _with_odd_numbers(body) if array else _one_by_one(body)
         if ops is None:
             raise Malformed(
-                f"this is not an array of operations ({said(problem)}); use an intact copy"
+                f"this is not an array of operations ({describe_decoding_error(problem)}); use an intact copy"
             ) from None
     events = Events(partial(_line_of, body, array))
     for row, op in enumerate(ops):
@@ -51,7 +51,7 @@ def _one_by_one(body: bytes) -> list[dict[str, Any]]:
                     ops.append(cast("dict[str, Any]", op))
                     continue
                 raise Malformed(
-                    f"line {number}: this is not an operation ({said(problem)}); use an intact copy"
+                    f"line {number}: this is not an operation ({describe_decoding_error(problem)}); use an intact copy"
                 ) from None
     return ops
 

@@ -57,7 +57,7 @@ def looks_plain(head: str) -> bool:
     return _PLAIN.match(first) is not None
 
 
-def rewritten(body: bytes, *, failed_cas_observes: bool = False) -> bytes:
+def rewrite_as_edn(body: bytes, *, failed_cas_observes: bool = False) -> bytes:
     """Returns the events of a log in EDN. Events keep their line numbers, because all other lines become empty.
 
     Raises Malformed if a line of a history.txt is neither an event nor the rest of an error.
@@ -65,7 +65,7 @@ def rewritten(body: bytes, *, failed_cas_observes: bool = False) -> bytes:
     In old logs, a write that failed with a keyword such as `:timed-out` in place of its value may still have taken effect,
     so it becomes `info`. With `failed_cas_observes`, a cas that failed with an error becomes `info` too.
     """
-    text = edn.decoded(body)
+    text = edn.decode_text(body)
     logged = looks_logged(text[:65536])
     pattern, final = _LOGGED if logged else _PLAIN, ""
     lines = text.split("\n")
@@ -96,9 +96,13 @@ def rewritten(body: bytes, *, failed_cas_observes: bool = False) -> bytes:
             kind = "info" if logged and f != "read" and unsure else kind
             value = _value(value) if process == "nemesis" else "nil"
             if f == "dequeue":  # the error may say that the queue was empty
-                value = edn.quoted(rest.rpartition("\t")[2].strip())
+                value = edn.quote_string(rest.rpartition("\t")[2].strip())
         client = (
-            process if process.isdecimal() else f":{process}" if process == "nemesis" else edn.quoted(process)
+            process
+            if process.isdecimal()
+            else f":{process}"
+            if process == "nemesis"
+            else edn.quote_string(process)
         )
         lines[number] = (
             f"{{:process {client}, :type :{kind}, :f :{f}, :value {value}{final if f == 'read' else ''}}}"
@@ -114,7 +118,7 @@ def _value(written: str) -> str:
         return "nil"
 
 
-_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": EDN, "rewritten": rewritten}
+_LOG: dict[str, Any] = {"read": read_jepsen_edn, "syntax": EDN, "rewritten": rewrite_as_edn}
 
 FORMATS = (
     Format(
@@ -124,7 +128,7 @@ FORMATS = (
         nil_reads="nothing",
         failed_cas="observes",
         initial=None,
-        **_LOG | {"rewritten": partial(rewritten, failed_cas_observes=True)},
+        **_LOG | {"rewritten": partial(rewrite_as_edn, failed_cas_observes=True)},
     ),
     Format("jepsen-log", "a Jepsen log", looks_logged, **_LOG),
     Format("jepsen-txt", "a Jepsen history.txt", looks_plain, stored="history.txt", **_LOG),

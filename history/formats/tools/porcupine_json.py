@@ -11,7 +11,7 @@ import msgspec
 
 from sunder.history.formats.events import JSON, Events, Format, clients_of, in_order, starts_like
 from sunder.history.history import Malformed
-from sunder.history.journal import UNDECODABLE, said
+from sunder.history.journal import UNDECODABLE, describe_decoding_error
 
 KV = ("get", "put", "append")
 """The operations of Porcupine's key-value store. The field `op` contains a position in this tuple."""
@@ -52,7 +52,8 @@ def read_porcupine_json(body: bytes) -> Events:
         rows = _rows(body)
     except UNDECODABLE as problem:
         raise Malformed(
-            f"this is not a list of Porcupine operations ({said(problem)}); each operation needs ClientId, Input, Call and Return"
+            f"this is not a list of Porcupine operations ({describe_decoding_error(problem)}); "
+            "each operation needs ClientId, Input, Call and Return"
         ) from None
     events = Events(lambda row: row + 1)
     calls = [

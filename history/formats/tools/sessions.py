@@ -10,10 +10,10 @@ from typing import Any, Literal
 
 import msgspec
 
-from sunder.history.formats.edn import decoded, wrong
+from sunder.history.formats.edn import decode_text, wrong
 from sunder.history.formats.events import JSON, Events, Format, starts_like
 from sunder.history.history import Malformed
-from sunder.history.journal import UNDECODABLE, said
+from sunder.history.journal import UNDECODABLE, describe_decoding_error
 
 Step = tuple[str, Any, Any]
 """A read or write: `r` or `w`, the key, and the value."""
@@ -44,7 +44,7 @@ _DBCOP_PART = re.compile(r"(\w+)(:=|==)(\d+|\?)|\](!?)")
 
 def _lines(body: bytes, pattern: re.Pattern[str], what: str) -> Iterator[re.Match[str]]:
     """Yields a match for each line. Raises Malformed if a line does not match the pattern."""
-    text, at = decoded(body), 0
+    text, at = decode_text(body), 0
     while at < len(text):
         found = pattern.match(text, at)
         if found is None:
@@ -141,7 +141,9 @@ def dbcop_json(body: bytes) -> Events:
         else:
             found = msgspec.json.decode(body, type=list[list[_Transaction]])
     except UNDECODABLE as problem:
-        raise Malformed(f"this is not a list of sessions ({said(problem)}); use an intact copy") from None
+        raise Malformed(
+            f"this is not a list of sessions ({describe_decoding_error(problem)}); use an intact copy"
+        ) from None
     return _events(
         [
             [

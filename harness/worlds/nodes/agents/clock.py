@@ -128,7 +128,7 @@ class Process:
             return
         deadline = time.monotonic() + STOP_S
         while time.monotonic() < deadline:
-            with stopped(pid):
+            with pause_process(pid):
                 for _ in range(20):
                     if self._is_outside():
                         self._redirect()
@@ -183,7 +183,7 @@ class Process:
 
 
 @contextlib.contextmanager
-def stopped(pid: int):
+def pause_process(pid: int):
     """Pauses a process during the `with` block, unless it is paused already."""
     with open(f"/proc/{pid}/stat") as file:
         paused = file.read().rpartition(")")[2].split()[0] in "Tt"

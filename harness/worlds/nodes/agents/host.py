@@ -73,7 +73,7 @@ def inspect(address: str) -> dict[str, object]:
         "address": cluster_address(address),
         "cached": sorted(os.listdir(CACHE)) if os.path.isdir(CACHE) else [],
         "mark": mark,
-        "held": bool(mark) and _held(),
+        "held": bool(mark) and _is_mark_held(),
         "foreign": [] if mark else [path for path in PATHS if os.path.lexists(path) and not _empty(path)],
     }
 
@@ -208,7 +208,7 @@ def _mark() -> dict[str, str]:
         return {"run": "", "owner": ""}
 
 
-def _held() -> bool:
+def _is_mark_held() -> bool:
     with open(MARK) as mark:
         try:
             fcntl.flock(mark, fcntl.LOCK_EX | fcntl.LOCK_NB)

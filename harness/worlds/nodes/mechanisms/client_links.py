@@ -50,7 +50,14 @@ class ClientLinks(Firewall):
             self._unreached = tuple([node.name for node in nodes if await _drops_clients(node)])
         verified = all(after.values()) and not all(before.values()) if cuts else not self._unreached
         mechanism = f"iptables chain {CHAIN} in each node's INPUT"
-        return Evidence(verified, mechanism, injected_ns, self.now_ns(), _shown(before), _shown(after))
+        return Evidence(
+            verified,
+            mechanism,
+            injected_ns,
+            self.now_ns(),
+            _describe_problems(before),
+            _describe_problems(after),
+        )
 
     async def _problems(self, nodes: list[RunningNode]) -> dict[str, str]:
         return await from_each(nodes, lambda node: connection_problem(*node.endpoint))
@@ -84,5 +91,5 @@ async def _drops_clients(node: RunningNode) -> bool:
     return True
 
 
-def _shown(problems: Mapping[str, str]) -> dict[str, object]:
+def _describe_problems(problems: Mapping[str, str]) -> dict[str, object]:
     return {name: problem or "accepts clients" for name, problem in problems.items()}

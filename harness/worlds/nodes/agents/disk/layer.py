@@ -289,12 +289,12 @@ class Layer:
         _, mode, umask, _ = fuse.CREATE_IN.unpack_from(body)
         file = self.tree.create(self._find(Folder, node), _name(body[16:]), mode & ~umask & 0o7777)
         os.fchown(file.fd, *self._caller)
-        return self._entry(file) + self._opened(file)
+        return self._entry(file) + self._open_handle(file)
 
     def _open(self, unique: int, node: int, body: memoryview) -> bytes:
-        return self._opened(self._find(File, node))
+        return self._open_handle(self._find(File, node))
 
-    def _opened(self, file: File) -> bytes:
+    def _open_handle(self, file: File) -> bytes:
         self._last_handle += 1
         self._handles[self._last_handle] = file
         return fuse.OPEN_OUT.pack(self._last_handle, 0, 0)

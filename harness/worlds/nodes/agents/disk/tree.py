@@ -185,13 +185,13 @@ class Tree:
         """Copies all files to `copy`, including unsynced writes."""
         shutil.rmtree(copy, ignore_errors=True)
         copy.mkdir(parents=True)
-        _copy(self.root, _opened(str(copy)))
+        _copy(self.root, _open_path(str(copy)))
 
     def put_back(self, copy: Path | None) -> None:
         """Replaces all files with those in `copy`. Deletes all files if `copy` is None."""
         _clear()
         if copy is not None:
-            _copy(_opened(str(copy)), self.root)
+            _copy(_open_path(str(copy)), self.root)
         self._reload()
 
     def rot(self, flips: int, draws: Draws, *, unreadable: bool = False, invert: bool = False) -> list[str]:
@@ -272,7 +272,7 @@ class Tree:
 
         All files and directories get new ids, because the kernel may still use the old ids for deleted files.
         """
-        self.root = _opened(".")
+        self.root = _open_path(".")
         self.root.id = ROOT
         self.ids: WeakValueDictionary[int, Inode] = WeakValueDictionary({ROOT: self.root})
         folders = [self.root]
@@ -299,7 +299,7 @@ class Tree:
 def digests(folder: str) -> dict[str, str]:
     """Returns the size and the checksum of every file."""
     found: dict[str, str] = {}
-    folders = [("", _opened(folder))]
+    folders = [("", _open_path(folder))]
     while folders:
         place, opened = folders.pop()
         for entry in os.scandir(opened.fd):
@@ -335,7 +335,7 @@ def _blocks(fd: int) -> Iterator[tuple[int, bytes]]:
         at += BLOCK
 
 
-def _opened(path: str) -> Folder:
+def _open_path(path: str) -> Folder:
     return Folder(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
 
 
