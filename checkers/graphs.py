@@ -25,7 +25,7 @@ def real_time_graph(history: History) -> networkx.DiGraph[int]:
     A node is the index of a client's invocation, and has the attribute `operation`. Edges that follow from other edges
     are left out. An operation without an answer never ends. If the history has no times, there are no edges.
     """
-    is_timed = isolation_levels.guaranteed(history).timed
+    is_timed = isolation_levels.read_guarantee(history).timed
     return _order_operations(history, realtime_order if is_timed else lambda found, among: ())
 
 
@@ -101,7 +101,7 @@ def version_graph(history: History) -> networkx.DiGraph[tuple[Any, Any]]:
 
 
 def _infer(history: History) -> Inference:
-    return Inference(transactions(history), guarantee=isolation_levels.guaranteed(history))
+    return Inference(transactions(history), guarantee=isolation_levels.read_guarantee(history))
 
 
 def _by_index(history: History) -> dict[int, Operation]:
