@@ -117,7 +117,7 @@ def test_a_sync_that_ends_after_the_deadline_has_no_effect() -> None:
             return syncing
 
         coordinator: Any = node.coordinator
-        coordinator.unsynced = unsynced
+        coordinator.get_pending_sync = unsynced
         assert (await c.ask(homes[0], "GET", "/kv/b/k")).status == 503
         syncing.set_result(None)
         await c.world.sleep(SECOND)
