@@ -103,6 +103,7 @@ def test_every_file_is_imported() -> None:
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
     used |= {f"sunder.harness.databases.{name}" for name in DATABASES}  # likewise
     used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
+    used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
     used |= {
         f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")
     }

@@ -55,13 +55,13 @@ def id_of(value: Value | bytes) -> int | str:
     try:
         return _decode(_as_bytes(value)).id
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return quoted(value)
+        return quote_body(value)
 
 
-def quoted(value: Value | bytes) -> str:
+def quote_body(value: Value | bytes) -> str:
     r"""Returns the first bytes of a value in quotes, with escapes for all that are not printable ASCII.
 
-    >>> print(quoted(b"caf\xe9\n"))
+    >>> print(quote_body(b"caf\xe9\n"))
     'caf\xe9\n'
     """
     raw = _as_bytes(value)

@@ -38,7 +38,7 @@ async def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 @contextlib.contextmanager
-def explained(name: str, reason: Callable[[], str]) -> Generator[None]:
+def explain_delay(name: str, reason: Callable[[], str]) -> Generator[None]:
     """Logs a warning that says why `name` is not ready, if the `with` block takes longer than WARN_S."""
 
     def warn() -> None:

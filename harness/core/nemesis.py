@@ -27,7 +27,7 @@ from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.fault import Action, Disruption, Evidence, Quiesce
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
-from sunder.nemeses.plan import continued
+from sunder.nemeses.plan import continue_plan
 from sunder.nemeses.process import Kill, Restart
 from sunder.nemeses.schedule import LEFT_STARTING, TimedFault
 from sunder.nemeses.target import LAST, LEADER, is_late, nodes_in
@@ -107,7 +107,7 @@ class Nemesis:
 
     def replan(self, other: list[TimedFault], now_ns: int) -> list[TimedFault]:
         """Continues with another plan from now on. Returns the faults and heals that are still to come."""
-        self.planned = continued(self.planned, self._invoked, other, now_ns)
+        self.planned = continue_plan(self.planned, self._invoked, other, now_ns)
         return self.planned[self._invoked :]
 
     def record_left_out(self) -> None:
@@ -146,14 +146,14 @@ class Nemesis:
         """Injects a fault, and returns the completion of its operation."""
         fault: Action = op.value
         if refusal := self._budget.refusal(fault):
-            return op.completed("fail", error=refusal)
+            return op.complete_as("fail", error=refusal)
         try:
             evidence = await self._perform(fault)
         except Unsupported as problem:
-            return op.completed("fail", error=str(problem))
+            return op.complete_as("fail", error=str(problem))
         self._note(op.f, fault, evidence)
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._unfinished else {}
-        return op.completed("ok", evidence, **meta)
+        return op.complete_as("ok", evidence, **meta)
 
     async def _perform(self, fault: Action) -> Evidence:
         """Lets the right party inject a fault. Raises Unsupported if that is impossible."""
@@ -255,7 +255,7 @@ class Nemesis:
         state = await self._world.cluster_state()
         meta: dict[str, Any] = {"when": when} if fault is None else {"when": when, "fault": fault}
         invocation = self._recorder.invoke(Op(PROBE, "invoke", "cluster-state", meta=meta))
-        self._recorder.complete(invocation.completed("ok", state, **meta))
+        self._recorder.complete(invocation.complete_as("ok", state, **meta))
         self._looked_ns = self._world.now_ns()
 
 

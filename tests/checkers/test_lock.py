@@ -31,7 +31,7 @@ def random_history(seed: int, *, fenced: bool) -> History:
     return History(Header(guarantees={"lock": True}), events)
 
 
-def explained(history: History) -> bool:
+def explain_delay(history: History) -> bool:
     """Whether the operations have an order in which acquires and releases alternate, and fencing tokens increase."""
     done = [op for op in history.operations if op.type == "ok"]
     unanswered = [op for op in history.operations if op.type == "info"]
@@ -52,7 +52,7 @@ def test_a_lock_is_invalid_exactly_if_no_order_explains_the_answers(*, fenced: b
     seen = {True: 0, False: 0}
     for seed in range(300):
         history = random_history(seed, fenced=fenced)
-        right = explained(history)
+        right = explain_delay(history)
         assert (Lock().check(history).valid is not Valid.INVALID) is right, f"seed {seed}"
         seen[right] += 1
     assert min(seen.values()) > 30

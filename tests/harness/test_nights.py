@@ -213,7 +213,7 @@ def test_a_system_without_an_engine_or_image_costs_one_job(
 def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     known = Systems.__getitem__
 
-    def installed(self: Systems, name: str) -> type[System]:
+    def installed(self: Systems, name: str) -> type[Database]:
         if name == "etcd":
             raise MissingDriver("etcd needs a driver: install it")
         return known(self, name)

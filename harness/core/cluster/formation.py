@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Any
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.common.tasks import concurrently, explained
+from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster import sockets
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.core.properties import Violated, properties_of
+from sunder.harness.worlds.nodes.node import explain_delay
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
 
@@ -76,7 +78,7 @@ class Formation:
         database = self.database
         try:
             async with asyncio.timeout(database.start_seconds):
-                with explained(database.name, lambda: self.problem.removeprefix("; ")):
+                with explain_delay(database.name, lambda: self.problem.removeprefix("; ")):
                     await self._set_up()
                 if database.read_every_node:
                     await self._first_read()

@@ -10,7 +10,7 @@ from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
-from sunder.nemeses.schedule import Schedule, TimedFault, scripted
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 GRACE_NS = 5_000_000_000
 """How long to wait for the last operations."""
@@ -83,12 +83,12 @@ class Load:
     def _generator(self) -> Generator:
         test, planned = self._test, self._session.nemesis.planned
         if test.schedule is not None:
-            return scripted(test.schedule)
+            return follow_schedule(test.schedule)
         if test.script is not None and not test.world.deterministic:
             # Real nodes may delay the faults of a user's script. Then each fault still gets most of its planned time,
             # and the clients continue for as long, because a fault without clients tests little.
             schedule = Schedule(concurrency=test.concurrency, faults=tuple(planned), end=test.time_ns)
-            faults = scripted(schedule, lateness_max_ns=LATENESS_NS_MAX)
+            faults = follow_schedule(schedule, lateness_max_ns=LATENESS_NS_MAX)
             return time_limit(self._faults_end_ns, as_long_as(faults, self._operations()))
         return any_of(
             time_limit(test.time_ns, self._operations()),
@@ -105,4 +105,4 @@ class Load:
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))
-        return scripted(schedule, unhurried=self._is_unhurried)
+        return follow_schedule(schedule, unhurried=self._is_unhurried)

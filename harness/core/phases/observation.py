@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.health.properties import Calls, stopped
+from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
@@ -101,7 +101,7 @@ class Observation:
         end_ns, absent = world.now_ns() + PROPERTIES_NS_MAX, await world.absent()
         names = [name for name, about in self._properties.items() if about.kind != "sometimes"]
         healthy = {node: calls for node, calls in self._calls.items() if node not in absent}
-        while healthy and world.now_ns() < end_ns and any(stopped(name, healthy) for name in names):
+        while healthy and world.now_ns() < end_ns and any(explain_stop(name, healthy) for name in names):
             await world.sleep(OBSERVE_EVERY_NS)
         return absent
 

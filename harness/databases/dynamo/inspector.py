@@ -126,7 +126,9 @@ class DynamoInspector(Inspector):
             answer: Any = await (method() if keys is None else method(keys))
         except (Refused, Silence) as problem:
             self.recorder.invoke(invocation)
-            self.recorder.complete(invocation.completed("fail", error=str(problem) or type(problem).__name__))
+            self.recorder.complete(
+                invocation.complete_as("fail", error=str(problem) or type(problem).__name__)
+            )
             return None
         more: dict[str, Any] = {}
         if f == "replica":
@@ -134,7 +136,7 @@ class DynamoInspector(Inspector):
             more = {"deleted": deleted} if deleted else {}
         # Record the request and the answer together, because requests to several nodes may overlap.
         self.recorder.invoke(invocation)
-        self.recorder.complete(invocation.completed("ok", answer, **meta, **more))
+        self.recorder.complete(invocation.complete_as("ok", answer, **meta, **more))
         return answer
 
     async def _ask_all(self, *methods: str, stage: str) -> None:

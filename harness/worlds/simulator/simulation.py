@@ -275,11 +275,11 @@ class SimWorld:
                 )
             return await self._clients.inject(fault)
         evidence = await self._faults.inject(fault)
-        self._reachability.changed()
+        self._reachability.note_change()
         return evidence
 
     def summary(self) -> Summary:
-        return Summary(trace=self.trace.hash, situations=self.situations.reached(), errors=self.errors)
+        return Summary(trace=self.trace.hash, situations=self.situations.list_reached(), errors=self.errors)
 
     def logs(self) -> dict[str, str]:
         return {node: self._log(node) for node in self.machines}
