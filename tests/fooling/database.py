@@ -8,7 +8,7 @@ from pathlib import Path
 import sunder
 
 SABOTAGES = {
-    "another-rule-accepts-the-traffic": "iptables-legacy -I INPUT 1 -p tcp -j ACCEPT",
+    "another-rule-accepts-the-traffic": "iptables-legacy -w -I INPUT 1 -p tcp -j ACCEPT",
     "rules-vanish": "until iptables-legacy -w -S SUNDER | grep -q DROP; do sleep 0.1; done; sleep 1.2; "
     "iptables-legacy -w -F SUNDER",
     "rules-stay": "until iptables-legacy -w -S SUNDER | grep -q DROP; do sleep 0.1; done; "
@@ -103,7 +103,7 @@ class WithBrokenProperty:
     @sunder.always
     def marker(self):
         """A value that this property needs is missing, once the log has some entries."""
-        return self.ask("log")["length"] < 100 or int(next(iter(self.ask("own", "marker")), None)) > 0
+        return self.ask("log")["length"] < 40 or int(next(iter(self.ask("own", "marker")), None)) > 0
 
 
 class Database(sunder.System):

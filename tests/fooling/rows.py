@@ -64,6 +64,8 @@ KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
 LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
+LONGER = "--time 9s"
+"""Leaves time for several looks at a fault that has ended early, even on a busy machine."""
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
@@ -100,7 +102,7 @@ VARIANTS = {
     "returns-as-zombie": Variant("unknown", "formation", (KILL,)),
     "returns-read-only": Variant("unknown", "formation", (KILL,)),
     "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
-    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 2.5s"),
+    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 1.5s"),
     "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
     "restore-fails": Variant("invalid", "restore", needs=BACKUP),
     # The test does not do what it says
@@ -110,11 +112,13 @@ VARIANTS = {
         "unknown", "fault:observes-noise", ("at: 3.5s, fault: observes-noise, nodes: n1, for: 1s",)
     ),
     "property-raises": Variant("unknown", "property:marker", client="WithBrokenProperty"),
-    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, CUT)),
-    "rules-vanish": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
-    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, CUT)),
+    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
+    "rules-vanish": Variant(
+        "unknown", "fault:partition", (ARM_ALL, LONG_CUT.replace("3s", "5s")), flags=LONGER
+    ),
+    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, LONG_CUT)),
     "watchdog-resumes": Variant(
-        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 3s")
+        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 5s"), flags=LONGER
     ),
     "fault-misses": Variant("unknown", "fault:misses", ("at: 3.5s, fault: misses, nodes: n1, for: 1s",)),
     "fault-ends-early": Variant(

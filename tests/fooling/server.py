@@ -42,6 +42,7 @@ class Node:
         self.generation, self.entries, self.values = 0, [], {}
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
+        self.is_cut_off, self.read = False, set()
 
     def apply(self, entry: list) -> None:
         key, value, replaced = entry
@@ -91,10 +92,13 @@ class Node:
         if what == "log":
             return {"length": len(self.entries), "last": self.entries[-5:]}
         if what == "own" or (what == "get" and self.is_primary):
+            self.read.add(rest[0])
             garbled = DEFECT == "garbles-values" and RESTARTED
             return ["\x07garbage"] if garbled else self.values.get(rest[0], [])
         if not self.is_primary:
             try:
+                if self.is_cut_off and DEFECT.endswith("when-cut-off"):
+                    raise ConnectionError  # many quick answers make sure that one of them shows the defect
                 return await ask_primary(what, *rest)
             except OSError:
                 if what == "get" and DEFECT == "reads-stale-when-cut-off":
@@ -111,8 +115,10 @@ class Node:
                     return "refused"
                 if RESTARTED and DEFECT == "stays-read-only":
                     return "refused"
-                if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 4.5:
+                if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 6:
                     return "refused"
+                if RESTARTED and DEFECT == "loses-last-writes" and rest[0] in self.values.keys() - self.read:
+                    return "refused"  # a write must not hide the loss
                 self.write([[*rest]])
                 self.apply([*rest])
             case "changes":
@@ -133,12 +139,14 @@ class Node:
         while True:
             try:
                 await self.copy()
+                self.is_cut_off = False
             except OSError:
+                self.is_cut_off = True
                 print(HARMLESS, flush=True)
                 if DEFECT == "never-catches-up" and Path("/tmp/armed").exists():
                     return
                 if DEFECT == "catches-up-slowly" and Path("/tmp/armed").exists():
-                    await asyncio.sleep(12)
+                    await asyncio.sleep(18)
             await asyncio.sleep(0.03)
 
     async def misbehave(self) -> None:

@@ -18,7 +18,8 @@ from sunder.harness.worlds.nodes.program import Program
 from sunder.history.alarms import REPLACED, RESTARTED
 
 SERVER = """
-import os, socket, sys, time
+import os, signal, socket, sys, time
+signal.signal(signal.SIGTERM, lambda *_: print("TERM", file=open("signals", "a"), flush=True))
 server = socket.create_server(("", int(sys.argv[1])))
 while True:
     open("serving", "w").close()
@@ -96,6 +97,20 @@ def test_a_server_has_exited_if_its_process_and_its_socket_are_new(
         await appears(folder / "serving")
         await node.notice_exits()
         assert [each.how for each in node.exits] == exits
+
+    play(folder, command, scene)
+
+
+@pytest.mark.parametrize("command", ["SERVER reopens", "setsid SERVER reopens & wait"], ids=["own", "daemon"])
+def test_a_server_gets_a_signal_only_once(folder: Path, command: str) -> None:
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "serving")
+        # A slow shell keeps two signals from merging into one.
+        await node.remote.run('kill() { builtin kill "$@"; set -- $?; sleep 0.1; return $1; }')
+        await node.signal("TERM")
+        (folder / "go").touch()
+        await appears(folder / "serving")
+        assert (folder / "signals").read_text() == "TERM\n"
 
     play(folder, command, scene)
 

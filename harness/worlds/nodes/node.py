@@ -417,11 +417,15 @@ class RunningNode:
     async def _send(self, name: Signal) -> None:
         """Signals the program's process group. Some programs start the database outside this group, so the process that
         serves clients and its children also get the signal.
+
+        No process gets it twice. A second SIGTERM ends many programs at once, and hides how they shut down.
         """
         listening = f"$(ss -Hltnp 'sport = :{self.program.port}' | grep -o 'pid=[0-9]*')"
         await self.remote.run(
-            f"{{ {TREE} for each in {listening}; do tree ${{each#pid=}}; done; "
-            f"kill -{name} -- -{self.pid} || kill -{name} {self.pid}; kill -{name} $tree; }} 2>/dev/null"
+            f"{{ {TREE} for each in {listening}; do tree ${{each#pid=}}; done; outside=; "
+            "for each in $(printf '%s\\n' $tree | sort -u); do read -r line </proc/$each/stat && set -- ${line##*) } && "
+            f'[ "$3" != {self.pid} ] && [ $each != {self.pid} ] && outside+=" $each"; done; '
+            f"kill -{name} -- -{self.pid} || kill -{name} {self.pid}; kill -{name} $outside; }} 2>/dev/null"
         )
 
     async def state(self) -> State:
