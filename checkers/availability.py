@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
-from sunder.checkers.faults import struck
+from sunder.checkers.faults import family_of, struck
+from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, capped, conclude, met, unmet
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
@@ -39,6 +40,10 @@ IDLE_GAP = 20
 IDLE_NS_MIN = 250_000_000
 """The time between two successes counts as idle if it is at least IDLE_NS_MIN, and at least IDLE_GAP times the usual
 time. The usual time is the average time between two successes while no fault was active."""
+
+AFTER_FAULT = 40
+READ_SHARE_MIN = 0.1
+"""Clients read rarely if less than this share of the AFTER_FAULT successful operations after each fault are reads."""
 
 KINDS = ("ok", "fail", "info")
 
@@ -91,7 +96,11 @@ class Availability:
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
         little = (
-            untested or _too_little(by_phase, during, after, faults=bool(windows)) or _unread(history, served)
+            untested
+            or _too_little(by_phase, during, after, faults=bool(windows))
+            or _unread(history, served)
+            or _unchosen(history)
+            or _read_too_late(history)
         )
         unknown = untested or "".join(
             f"{', '.join(late)} did not serve clients again after the last fault ({reason})"
@@ -176,6 +185,49 @@ def _unread(history: History, served: Mapping[str, list[int]]) -> str:
     return (
         "clients only wrote, so each write could hide the loss of the one before: let `load` choose reads too"
     )
+
+
+def _unchosen(history: History) -> str:
+    """Names the operations that the client's own `load` has never chosen, although the promise depends on them."""
+    needed = guarantee_of(history, Availability.name, LoadGuarantee).operations
+    heal = history.phases.get("heal", NEVER)
+    asked = {op.f for op in history.client if op.index < heal} if needed else ()
+    missing = ", ".join(f for f in needed if f not in asked)
+    return (
+        missing
+        and f"`load` never chose {missing}, so this part of the promise was not tested: let it choose them too"
+    )
+
+
+def _read_too_late(history: History) -> str:
+    """Says that the client's own `load` overwrote all registers after the faults of one family, before it read them."""
+    if "put" not in guarantee_of(history, Availability.name, LoadGuarantee).operations:
+        return ""
+    done = [op for op in history.client if op.type == "ok" and op.f in ("get", "cas", "put", "delete")]
+    if all(op.f != "get" for op in done):  # the workload has no registers
+        return ""
+    heal, faults = history.phases.get("heal", NEVER), defaultdict[str, list[Operation]](list)
+    for op in history.nemesis:
+        if op.type == "ok" and not op.invoke.meta.get("heal"):
+            faults[family_of(op)].append(op)
+    for family, own in faults.items():
+        places = [bisect_left(done, fault.end, key=lambda op: op.index) for fault in own]
+        soon = [op.f for at in places for op in done[at : at + AFTER_FAULT] if op.index < heal]
+        reads = soon.count("get") + soon.count("cas")
+        is_rare = len(soon) >= ASKED_MIN and reads < len(soon) * READ_SHARE_MIN
+        if is_rare and not any(_reads_back(done[:at], done[at:]) for at in places):
+            return (
+                f"after each fault of the family {family}, clients overwrote the keys before they read them, which hides "
+                "lost writes: let `load` choose more reads"
+            )
+    return ""
+
+
+def _reads_back(before: list[Operation], after: list[Operation]) -> bool:
+    """Whether a key that was written `before` is read `after`, before it is written again."""
+    written = {op.key for op in before if op.f in ("put", "cas")}
+    first = {op.key: op.f for op in reversed(after)}
+    return any(first.get(key) in ("get", "cas") for key in written)
 
 
 def _shares(counts: dict[str, Counter[str]]) -> Shares:

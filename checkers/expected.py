@@ -44,8 +44,8 @@ def windows(history: History, node: str) -> list[Window]:
             hit = nodes_hit(fault, history.header.nodes)
             if family_of(fault) != expected.fault or not (node in hit or expected.any_node):
                 continue
-            end_ns = _end_ns(history, fault, [node] if node in hit else hit)
-            found.append(Window(expected, fault.invoke.time, end_ns + round(expected.after_seconds * 1e9)))
+            until_ns = end_ns(history, fault, [node] if node in hit else hit)
+            found.append(Window(expected, fault.invoke.time, until_ns + round(expected.after_seconds * 1e9)))
             if start := next((op for op in starts(history, node) if op.index > fault.index), None):
                 found.append(Window(expected, start.invoke.time, _started_ns(history, start, node)))
     return found
@@ -88,7 +88,8 @@ def nodes_hit(fault: Operation, nodes: tuple[str, ...]) -> list[str]:
     return [node for node in nodes if node in names] or list(nodes)
 
 
-def _end_ns(history: History, fault: Operation, nodes: list[str]) -> int:
+def end_ns(history: History, fault: Operation, nodes: list[str]) -> int:
+    """Returns when a fault had ended on these nodes. If its heal starts them, returns when they had started."""
     if description(fault).get("instant"):
         return fault.end_ns
     for heal in heals(history, fault, nodes):

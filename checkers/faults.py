@@ -3,12 +3,15 @@
 A run whose faults changed nothing proves nothing, and neither does a run whose faults never ended.
 """
 
+import re
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
+from sunder.checkers import crossings
 from sunder.checkers.verdict import Proof, Verdict, and_more, capped, conclude, guaranteed, met, unmet
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
@@ -24,6 +27,12 @@ NO_PACKETS = (
 
 UNCONFIRMED = "unconfirmed"
 """The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
+
+PRINTED = "printed"
+"""The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
+
+WHOLE_DISK = ("power-loss", "wipe", "rollback")
+"""The faults that must reach all data of a node."""
 
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/restore.py)."""
@@ -110,7 +119,7 @@ class Faults:
             evidence={"families": families, "inert": inert, **missed},
             proofs=proofs,
             not_judged=[
-                f"whether {each.obligation} had an effect, because the fault has no `observe` that shows its end"
+                f"whether {each.obligation} had an effect, because no `observe` shows the end of the fault"
                 for each in proofs
                 if each.text == UNOBSERVED
             ],
@@ -122,9 +131,8 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     name = f"fault:{family}"
     if early := next(_early_ends(history, family), ""):
         return unmet(name, early)
-    for op in history.nemesis if family in ("kill", "stop") else ():
-        if description(op).get("upgraded") and UNCONFIRMED in seen_after(op):
-            return unmet(name, str(seen_after(op)[UNCONFIRMED]))
+    if flaw := next(_flaws(history, family), ""):
+        return unmet(name, flaw)
     if not seen["verified"]:
         return unmet(name, f"not tested: {family} ({_summary(seen)})")
     if missed and history.header.config.get("faults"):
@@ -134,6 +142,39 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         return unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
     stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
     return met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}")
+
+
+def _flaws(history: History, family: str) -> Iterator[str]:
+    """Says why no fault of a family proves anything, even if some of them seem to have had an effect."""
+    for position, op in enumerate(history.nemesis):
+        about, seen = description(op), seen_after(op)
+        if about.get("upgraded") and family in ("kill", "stop") and UNCONFIRMED in seen:
+            yield str(seen[UNCONFIRMED])
+        if family_of(op) != family or evidence(op).get("verified") is not True:
+            continue
+        if op.f in WHOLE_DISK and UNCONFIRMED in seen:
+            yield str(seen[UNCONFIRMED])
+        elif op.f == "custom" and not _seen_before(op) and (PRINTED in seen or not about.get("instant")):
+            what = "had an effect" if about.get("instant") else "lasted, and that `heal` ended it"
+            yield f"nothing shows that the fault {family} {what}: give it an `observe` that returns what it changes"
+        elif op.f == "partition" and (crossing := _crossing(history, position)):
+            yield crossing
+
+
+def _crossing(history: History, position: int) -> str:
+    """Says that data has crossed a partition. A node that restarts has no firewall for a moment, so only the time until
+    the next fault or heal counts."""
+    fault, end = history.nemesis[position], next(_later(history, position), None)
+    if end is None or not (found := crossings.find(history, _links(fault), fault.end, end.index)):
+        return ""
+    if any(look.state.restarts for look in _looks_between(history, fault.index, end.end)):
+        return ""
+    write, read = found
+    return (
+        f"the partition at {fault.invoke.time / 1e9:.0f} s did not stop the data: a write through {write.node} (event "
+        f"{write.index}) was read through {read.node} (event {read.index}) while they were cut off from each other. "
+        "Let the nodes talk directly, or make the proxy or the shared storage a node too"
+    )
 
 
 def _blocked_links(op: Operation, before: Any) -> Any:
@@ -607,12 +648,40 @@ def _custom_remains(fault: Operation, heal: Operation, node: str) -> str:
             f"the fault {name} is still active on {node}: `observe` returns {seen[node]!r} after `heal`, as during "
             f"the fault, and not {usual[node]!r}. Correct `heal`"
         )
+    values = (usual, during, _seen_before(heal), seen)
+    if is_observed and all(node in each for each in values) and not has_reverted(*(v[node] for v in values)):
+        return (
+            f"the fault {name} may still be active on {node}: `observe` returns {seen[node]!r} after `heal`, and not "
+            f"{usual[node]!r} as before the fault. Correct `heal`. If this value never returns by design, such as a "
+            "counter or a leader, set `reverts = False`"
+        )
     left: Any = seen.get("unhealed")
     if evidence(heal).get("verified") is True or (isinstance(left, list) and node not in left):
         return ""
     return (
         f"the fault {name} is still active on {node}: {seen.get('problem') or '`heal` had no visible effect'}"
     )
+
+
+def has_reverted(usual: Any, during: Any, unhealed: Any, healed: Any) -> bool:
+    """Whether a heal has undone a change that its fault made. Other parts of the value may move on, such as counters.
+
+    The arguments are what `observe` returned before the fault, after it, before the heal, and after the heal.
+
+    >>> has_reverted("rw, term 3", "ro, term 3", "ro, term 4", "rw, term 5"), has_reverted(0, 9, 9, 5)
+    (True, False)
+    """
+    old, faulty, before, now = map(_parts, (usual, during, unhealed, healed))
+    added = faulty - old
+    is_removed = bool(added & (before - old)) and not added & (now - old) and now <= old | before
+    return healed == usual or bool((old - faulty) & (now - faulty)) or is_removed
+
+
+def _parts(value: Any) -> Counter[str]:
+    if isinstance(value, dict):
+        items = cast("dict[Any, Any]", value).items()
+        return Counter(f"{key}={part}" for key, each in items for part in _parts(each).elements())
+    return Counter(re.findall(r"[^\s,;\[\]]+", str(value)))
 
 
 def _faults(count: int) -> str:

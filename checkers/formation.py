@@ -92,6 +92,22 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"a write through {self.writer} was seen through {', '.join(self.saw)}{refusing}"
 
 
+class Connections(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the harness saw of the clients' traffic during the whole run. It is the value of the observation `connections`."""
+
+    direct: bool = False
+    """Whether each client was seen to connect to only one node."""
+    unsent: str = ""
+    """A method that a new client has answered without sending a packet."""
+
+
+def connections_of(history: History) -> Connections:
+    for op in history.observed("connections")[-1:]:
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(op.value, Connections)
+    return Connections()
+
+
 class Formation:
     name = "formation"
 
@@ -125,6 +141,12 @@ def serving(history: History) -> tuple[str, ...]:
 
 def _proof(history: History) -> Proof:
     name = Formation.name
+    if method := connections_of(history).unsent:
+        return unmet(
+            name,
+            f"`{method}` of a new client answered without sending a packet, so this answer came from the client's own "
+            "memory. Let it ask the node, and turn off caches and buffers of the driver",
+        )
     if len(history.header.nodes) == 1:
         return met(name, "the database has only one node")
     try:

@@ -73,6 +73,13 @@ class UniqueIdsGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     """With `linearizable`, an id is greater than all ids that were returned before its request began."""
 
 
+class LoadGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The options of `guarantees["availability"]`. They are set if the client has its own `load`."""
+
+    operations: tuple[str, ...] = ()
+    """The operations that clients must send before the heal."""
+
+
 class LockGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lease: bool = False
 
@@ -220,7 +227,7 @@ TERMS: dict[str, Any] = {
     "write_skew": bool,
     "unique_ids": bool | UniqueIdsGuarantee,
     "cart": bool,
-    "availability": bool,
+    "availability": bool | LoadGuarantee,
     "outages": Literal[False] | OutageGuarantee,
     "logs": bool,
     "crashes": bool | CrashGuarantee,

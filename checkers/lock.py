@@ -14,7 +14,10 @@ from typing import Any
 from sunder.checkers.guarantees import LockGuarantee, guarantee_of
 from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import Process
+from sunder.history.op import UNCHANGED, Process
+
+REFUSALS_MIN = 10
+"""A free lock that is refused this often, and never granted again, was not released. A few refusals prove nothing."""
 
 
 class Lock:
@@ -39,7 +42,34 @@ class Lock:
         how = " with a fencing token" if lease else ""
         evidence = {"locks": len(locks), "acquired": sum(map(len, acquired))}
         undecided = "" if tested else f"no lock was acquired more than once{how}, so nothing was tested"
+        undecided = undecided or next(filter(None, (_leak(key, ops) for key, ops in locks.items())), "")
         return conclude(history, self, found, undecided, evidence=evidence)
+
+
+def _leak(key: Any, ops: list[Operation]) -> str:
+    """Says that nobody got a lock any more, although nobody could hold it. This breaks no promise, but ends the test."""
+    if any(op.f == "acquire" and op.type == "info" for op in ops):
+        return ""  # an acquire without an answer may hold the lock forever
+    done = [op for op in ops if op.type == "ok"]
+    holder = next((op.process for op in reversed(done) if op.f == "acquire"), None)
+    if [op.f for op in done if op.process == holder][-1:] == ["acquire"]:
+        return ""
+    free = max((op.end for op in done), default=-1)
+    refused = [
+        op
+        for op in ops
+        if op.f == "acquire"
+        and op.index > free
+        and op.complete
+        and (op.complete.error or "").endswith(UNCHANGED)
+    ]
+    if len(refused) < REFUSALS_MIN:
+        return ""
+    return (
+        f"{_named(key)} was refused {len(refused)} times from {refused[0].invoke.time / 1e9:.0f} s on, and never granted "
+        "again, although no client held it. Check that `release` frees it, and that `acquire` returns False only if the "
+        "lock is held"
+    )
 
 
 def _nested(ops: list[Operation]) -> tuple[set[int], bool]:

@@ -24,8 +24,12 @@ from sunder.checkers.verdict import (
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match, Processes
 from sunder.history.history import NEVER, History, Operation
 
-DISK_FAULTS = frozenset({"fail-fsync", "fill-disk", "rot", "wipe", "rollback", "power-loss"})
-"""Faults that explain a later disk error of the built-in store on the same node. It may find the damage much later."""
+DISK_FAULTS = ("fail-fsync", "fill-disk", "rot", "damage", "wipe", "rollback", "power-loss")
+"""The faults that can explain a disk error of the built-in store on the same node."""
+
+_FULL = re.compile(r"no space left|ENOSPC|quota exceeded", re.IGNORECASE)
+_DAMAGE = re.compile(r"damaged records skipped|cannot recover from the data directory|could not be read back")
+"""Matches what the store says about files that were damaged earlier. It finds the same damage at each start."""
 
 LABELS = {
     "assertion": "Failed assertion",
@@ -135,7 +139,7 @@ def _sorted_out(
             excepted.append(f"an alarm of {node}, {window}")
         elif alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _exited_early(history, node):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
-        elif alarm.kind != "disk" or not _had_disk_fault(history, node, alarm):
+        elif alarm.kind != "disk" or not _is_of_disk_fault(history, node, alarm):
             alike.setdefault(_origin(alarm), []).append(alarm)
     return [*alike.values()], [*dict.fromkeys(excepted)]
 
@@ -157,22 +161,32 @@ def _exited_early(history: History, node: str) -> bool:
     return False
 
 
-def _had_disk_fault(history: History, node: str, alarm: Match) -> bool:
-    # The clocks of real nodes may differ, so the order of the fault and the error proves nothing there.
-    at_ns = NEVER if history.header.world != "sim" or alarm.at_ns is None else alarm.at_ns
-    return any(
-        op.f in DISK_FAULTS
-        and op.possible
-        and node in (description(op).get("nodes") or ())
-        and op.invoke.time <= at_ns
-        for op in history.nemesis
-    )
+def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
+    """Whether an earlier fault on this node explains a disk error.
+
+    Only a full disk explains a lack of space. A fault explains errors until the node has started again after its heal.
+    Damage that it has left in the files, and sectors that have rotted, last until the disk is wiped.
+    """
+    earliest_ns, latest_ns = alarm.between_ns or (0, NEVER)
+    own = [op for op in expected.harms(history) if node in (description(op).get("nodes") or ())]
+    for fault in own:
+        if fault.f not in DISK_FAULTS or fault.invoke.time > latest_ns:
+            continue
+        if _FULL.search(alarm.text) and fault.f != "fill-disk":
+            continue
+        end_ns = expected.end_ns(history, fault, [node])
+        if fault.f == "rot" or (_DAMAGE.search(alarm.text) and fault.f not in ("wipe", "fill-disk")):
+            wipes = (op for op in own if op.f == "wipe" and op.type == "ok" and op.index > fault.index)
+            end_ns = next((op.end_ns for op in wipes), NEVER)
+        if earliest_ns <= end_ns:
+            return True
+    return False
 
 
 def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if node in scan.unread:
-        return unmet(name, f"the log of {node} could not be read: {scan.unread[node]}")
+        return unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
     if node not in scan.matches:
         return unmet(name, f"the log of {node} was not scanned")
     if excepted and scan.left_out.get(node):

@@ -34,6 +34,9 @@ GARBLED = "garbled answer: "
 NO_CONNECTION = "no connection"
 """The first words of the error of a failed operation, if its client has to connect again."""
 
+UNCHANGED = "changed nothing"
+"""The last words of the error of a failed operation, if the method of a user's client has returned False."""
+
 FAILURE = "harness-error"
 """The name of an event for an error of sunder. Its value says whether the error ended the run early."""
 

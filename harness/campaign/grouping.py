@@ -7,7 +7,7 @@ run with few operations and faults, and repeats this small run on earlier commit
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from types import MappingProxyType
@@ -65,7 +65,7 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
     }
     if search.since:
         described |= _compared(tracer, described, others)
-    group_alike(outcomes, night, described)
+    group_alike(outcomes, night, described, vanished=tracer.vanished)
     for bug in outcomes.bugs(night).values():
         search.tell(f"checking whether {bug.id} is gone")
         gone = _is_gone(outcomes, night, bug, folder, search)
@@ -141,14 +141,15 @@ def group_alike(
     untraced: Mapping[str, Bug] = MappingProxyType({}),
     *,
     complete: bool = False,
+    vanished: Collection[str] = (),
 ) -> None:
     """Assigns failures to bugs if no commit is known to cause them.
 
     All failures with the same fingerprint belong to one bug. It is the first of these that exists:
 
     * the most frequent bug with this fingerprint and a known commit,
-    * a bug that more than half of the cells with this fingerprint also show (a stack trace joins it only if its
-      commit is known),
+    * a bug that more than half of the cells with this fingerprint also show (a stack trace joins only a guilty
+      commit, and only if it has `vanished` without this commit),
     * a new bug.
 
     `untraced` describes the bugs for which the search found no commit, by fingerprint.
@@ -183,8 +184,10 @@ def group_alike(
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, cells in together.most_common(1) if 2 * cells > len(members)]
-        # A stack trace names its own bug. It joins only a guilty commit, for which the search may have skipped it.
-        near = [bug for bug in near if known[bug].commit or not results.is_alarm(fingerprint)]
+        if results.is_alarm(
+            fingerprint
+        ):  # a stack trace names its own bug, so appearing together proves nothing
+            near = [bug for bug in near if known[bug].commit and fingerprint in vanished]
         name = [*(bug for bug, _ in alike[fingerprint].most_common(1)), *near, fingerprint][0]
         bug = _worst(known.get(name, described), untraced.get(fingerprint, described))
         known[name] = _judged(bug, described) if name == fingerprint else bug

@@ -111,6 +111,8 @@ class Tracer:
         """The guilty commits that were taken out before failed cells ran again. The values are as in `suspects`."""
         self.passed: set[tuple[int, int]] = set()
         """The cells that passed without the commits in `left_out`."""
+        self.remained: set[str] = set()
+        """The fingerprints of the failures that cells still showed without these commits."""
         self.copies = SimpleQueue[Sequence[Versions]]()
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
@@ -360,7 +362,13 @@ class Tracer:
                     elif answer.verdict is Valid.INVALID:
                         shown = answer.fingerprints
                         remaining += [finding._replace(fingerprint=f, run=answer.folder) for f in shown]
+        self.remained = {finding.fingerprint for finding in remaining}
         return remaining
+
+    @property
+    def vanished(self) -> set[str]:
+        """The fingerprints of the failures that were gone when their cells ran again without the guilty commits."""
+        return {each.fingerprint for each in self.findings if each.cell in self.passed} - self.remained
 
 
 def _is_simulated(run: Path) -> bool:

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.faults import faults_without_effect, struck
-from sunder.harness.systems.driver import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import UNCHANGED
 from sunder.workloads.set import KEY
 
 SECOND_NS = 1_000_000_000

@@ -48,7 +48,8 @@ _PATTERNS: dict[Alarm, str] = {
     r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b(?! (?:count|total))|\bfailing assertion: )|\] Check failed: "
     r"|\bInvariant failure|\bFatal assertion",
     "crash": r"^panic: |^Fatal Python error|^SIG(?:SEGV|ABRT|BUS|ILL|FPE): |\bSegmentation fault\b|BUG REPORT START"
-    r"|\bterminate called |\bterminating (?:with|due to) uncaught exception|\bjava\.lang\.OutOfMemoryError"
+    r"|\bterminate called |\bterminating (?:with|due to) uncaught exception"
+    r"|(?:^Exception: |^# |Terminating due to |Aborting due to )java\.lang\.OutOfMemoryError"
     r"|A fatal error has been detected by the Java|\*\*\* (?:stack smashing|buffer overflow) detected"
     r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
     r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: "
@@ -70,8 +71,7 @@ _SIGNAL = re.compile(
 )
 
 _CALM = re.compile(r"^.{0,80}?(?:\b(?:TRACE|DEBUG|INFO|NOTICE)\b|\blevel\W{1,4}(?:trace|debug|info)\b)")
-_WARNING = re.compile(r"^.{0,80}?\bWARN(?:ING)?\b")
-_MENTION = re.compile(r"(?i:assert(?:ion)? fail(?:ed|ure)\b(?! ?[:(]))|\S java\.lang\.OutOfMemoryError")
+_MENTION = re.compile(r"(?i:assert(?:ion)? fail(?:ed|ure)\b(?! ?[:(]))")
 """Matches words that also occur in ordinary sentences. At a low level and without a stack trace, they are no alarm."""
 
 _UNHANDLED = re.compile(
@@ -95,7 +95,9 @@ _DISK = re.compile(
     r"|the log is broken|left the log in doubt",
     re.IGNORECASE,
 )
-_EXCEPTION = re.compile(r"^(?:[a-z]\w*\.)+[A-Z]\w*(?:Exception|Error)\b")
+_EXCEPTION = re.compile(
+    r"^(?:[a-z]\w*\.)+[A-Z]\w*(?:Exception|Error)\b|\b(?:ERROR|FATAL|SEVERE)\b.* java\.lang\.OutOfMemoryError"
+)
 _LOST_PEER = re.compile(
     r"BrokenPipeError|ConnectionResetError|SocketException: (?:Connection reset|Broken pipe)"
     r"|\bInterruptedException|\bRejectedExecutionException"
@@ -394,9 +396,8 @@ class _Log:
 
 def _is_mention(line: str, text: str, lines: list[str]) -> bool:
     """Whether a line only talks about an alarm. `text` is its message, and `lines` are its report."""
-    is_calm = _CALM.match(line) or (_WARNING.match(line) and "OutOfMemoryError" in text)
     has_frames = any(stack_traces.frame_at(lines, i) for i in range(len(lines)))
-    return bool(is_calm and _MENTION.search(text)) and not has_frames
+    return bool(_CALM.match(line) and _MENTION.search(text)) and not has_frames
 
 
 def _is_aftermath(report: _Report, fatal: _Report) -> bool:

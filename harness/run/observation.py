@@ -10,6 +10,7 @@ from sunder.harness.run.inspection import Inspector
 from sunder.harness.run.load import Load
 from sunder.harness.run.session import Session, probes
 from sunder.harness.run.test import Progress
+from sunder.harness.systems import connections
 from sunder.harness.systems.driver import Unreadable
 from sunder.harness.systems.properties import Violated
 from sunder.history.op import PROBE
@@ -37,11 +38,15 @@ def record_formation(session: Session) -> None:
 
 
 async def record_formation_again(session: Session) -> None:
-    """Records whether the nodes still form a cluster. A node that is down already leaves its own obligation open."""
-    if session.system.formation is None or await session.world.absent():
+    """Records whether the nodes still form a cluster, and whether the clients have talked to them.
+
+    A node that is down already leaves its own obligation open.
+    """
+    if session.system.formation is None:
         return
-    if (formed := await session.system.formation_again()) is not None:
+    if not await session.world.absent() and (formed := await session.system.formation_again()) is not None:
         session.recorder.observe("formation", msgspec.to_builtins(formed))
+    session.recorder.observe("connections", msgspec.to_builtins(connections.summarize()))
 
 
 class Observation:

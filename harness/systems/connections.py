@@ -1,17 +1,73 @@
 """Notes where clients connect to, because a client that ignores its node would test only one node, or another database.
 
 Python reports each connection of a driver that uses its module `socket`. Drivers in C stay unseen, and nothing is said
-about them.
+about them. A client that answers from its own memory is noticed with every driver, because the kernel counts packets.
 """
+
+from __future__ import annotations
 
 import socket
 import sys
+import threading
+import time
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import cache
-from typing import Any, cast
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol, cast
 
-from sunder.harness.systems.driver import Node
+from sunder.checkers.formation import Connections
+
+THREAD = "client"
+"""The name of the threads of clients. Each client has its own."""
+
+ASKING = (
+    "read",
+    "write",
+    "delete",
+    "cas",
+    "add",
+    "txn",
+    "transfer",
+    "balances",
+    "enqueue",
+    "send",
+    "acquire",
+)
+"""The methods that must ask the database. Others may return what it has sent earlier, such as a message or an id."""
+
+MEMORY_NS = 5_000_000
+"""A slower answer may have come without packets, for example through `docker exec`."""
+
+
+class Node(Protocol):
+    """Where clients reach a node."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def port(self) -> int: ...
+
+
+@dataclass
+class _Traffic:
+    """What the clients have done since the beginning of a run."""
+
+    nodes: tuple[Node, ...] = ()
+    first_packets: int = 0
+    places: dict[threading.Thread, set[tuple[str, int]]] = field(
+        default_factory=dict[threading.Thread, set[tuple[str, int]]]
+    )
+    """The hosts and ports to which each thread has connected."""
+    unsent: str = ""
+
+
+_traffic = _Traffic()
 
 _seen: set[tuple[str, int]] = set()
 """The hosts and ports to which this process has connected since the last call of `watch`."""
@@ -21,7 +77,9 @@ _seen: set[tuple[str, int]] = set()
 def _listen() -> None:
     def note(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "socket.connect" and isinstance(arguments[1], tuple):
-            _seen.add(cast("tuple[str, int]", arguments[1][:2]))
+            place = cast("tuple[str, int]", arguments[1][:2])
+            _seen.add(place)
+            _traffic.places.setdefault(threading.current_thread(), set()).add(place)
 
     sys.addaudithook(note)
 
@@ -30,6 +88,60 @@ def watch() -> None:
     """Begins to note connections."""
     _listen()
     _seen.clear()
+
+
+def begin(nodes: tuple[Node, ...]) -> None:
+    """Begins a run on these nodes. Forgets what clients have done in earlier runs, and while the nodes were set up."""
+    _listen()
+    vars(_traffic).update(vars(_Traffic(nodes, _count_packets())))
+
+
+class Call(NamedTuple):
+    """The first call of a new client. This client cannot have cached any answer yet."""
+
+    packets: int
+    began_ns: int
+
+    @classmethod
+    def begin(cls) -> Call:
+        return cls(_count_packets(), time.monotonic_ns())
+
+    def note(self, method: str, answer: Any) -> None:
+        """Notes whether the client has stored or returned data, although this machine has sent no packet."""
+        has_data = answer is not False and (answer is not None or method != "read")
+        is_quick = time.monotonic_ns() - self.began_ns < MEMORY_NS
+        # Some kernels have counters that never move.
+        if (
+            method in ASKING
+            and has_data
+            and is_quick
+            and _traffic.first_packets < self.packets == _count_packets()
+        ):
+            _traffic.unsent = _traffic.unsent or method
+
+
+def _count_packets() -> int:
+    """Returns how many IP packets this machine has sent, or 0 if this is unknown."""
+    count = 0
+    with suppress(OSError, ValueError):
+        names, numbers = map(str.split, Path("/proc/net/snmp").read_text().splitlines()[:2])
+        count = int(numbers[names.index("OutRequests")])
+        words = Path("/proc/net/snmp6").read_text().split()
+        count += int(words[words.index("Ip6OutRequests") + 1])
+    return count
+
+
+def summarize() -> Connections:
+    """Returns what the clients have done since `begin`."""
+    own = {(node.address, node.port) for node in _traffic.nodes}
+    hosts = {host for host, _ in own}
+    # A driver that finds its nodes itself connects to several of them, or does so in threads of its own.
+    is_direct = [
+        thread.name == THREAD and len(places) == 1 and places <= own
+        for thread, places in _traffic.places.copy().items()
+        if thread.name == THREAD or any(host in hosts for host, _ in places.copy())
+    ]
+    return Connections(bool(is_direct) and all(is_direct), _traffic.unsent)
 
 
 def unreached(nodes: Iterable[Node]) -> tuple[str, ...]:

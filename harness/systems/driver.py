@@ -22,10 +22,11 @@ from msgspec.structs import replace
 from sunder.checkers.models import MODELS
 from sunder.harness.config.options import Option, declared, option
 from sunder.harness.config.settings import UsageProblem
+from sunder.harness.systems import connections
 from sunder.harness.systems.answers import Siblings as Returned
 from sunder.harness.systems.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.systems.properties import Property, Violated
-from sunder.history.op import GARBLED, NO_CONNECTION
+from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
 from sunder.workloads.body import Body, encode, id_of
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
@@ -43,9 +44,6 @@ errors."""
 SHARES = ("none", "half", "all")
 """The possible values of `Client.follow_leader`."""
 
-
-UNCHANGED = "changed nothing"
-"""If a client's method returns False, the error of the operation ends with these words."""
 
 _NUMBERS = count(10_000)
 """The numbers of clients that do not belong to a worker, such as those that look for the leader."""
@@ -236,6 +234,7 @@ class DriverConnection:
         self._choose = choose
         self._client: Client | None = None
         self._connected: Node | None = None
+        self._asked: Client | None = None
         self._closing: asyncio.Task[Any] | None = None
         self._thread = _Thread()
         hide_messages()
@@ -347,8 +346,9 @@ class DriverConnection:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
         client = await self._opened()
         client.hold_seconds = self.hold_ns / 1e9
+        first, self._asked = None if client is self._asked else connections.Call.begin(), client
         try:
-            return await self._run(getattr(client, method), *arguments)
+            answer = await self._run(getattr(client, method), *arguments)
         except client.definite as problem:
             if isinstance(problem, ConnectionError):
                 self.close()
@@ -360,6 +360,9 @@ class DriverConnection:
         except BaseException:
             self.close()
             raise
+        if first:
+            first.note(method, answer)
+        return answer
 
     @property
     def deletes(self) -> bool:
@@ -534,7 +537,7 @@ class _Thread:
     async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         if not self._started:
             self._started = True
-            threading.Thread(target=self._work, name="client", daemon=True).start()
+            threading.Thread(target=self._work, name=connections.THREAD, daemon=True).start()
         done = Future[Any]()
         self._calls.put((done, partial(function, *arguments)))
         return await asyncio.wrap_future(done)

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Literal
 
 import msgspec
 
+from sunder.checkers.faults import PRINTED, has_reverted
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.options import Option, declared
 from sunder.harness.config.settings import UsageProblem
@@ -46,7 +47,8 @@ class Fault:
     affects: ClassVar[Literal["links", "processes", "database"]] = "database"
     """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
     reverts: ClassVar[bool] = True
-    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
+    """Whether `heal` brings back what `observe` returned before the fault. Set it to False if the effect stays, such as
+    a new leader."""
     world: ClassVar[str] = ""
     """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
     options: ClassVar[Mapping[str, Option]] = {}
@@ -60,7 +62,8 @@ class Fault:
     def inject(self, cluster: Cluster, node: Node) -> Any:
         """Injects the fault into the node.
 
-        If the fault has no `observe`, `inject` must return evidence that the fault took effect, such as the new leader.
+        Only a method of a fault without `heal` can do without `observe`. It must then return evidence that the fault
+        took effect, such as the new leader.
         """
         raise NotImplementedError
 
@@ -139,6 +142,7 @@ async def inject(fault: Custom | EndCustom, cluster: Cluster, now_ns: Callable[[
                     usual, _ = cluster.observed.get((fault.family, name), (before[name], None))
                     cluster.observed[fault.family, name] = usual, after[name]
             seen = after | errors | ({"problem": doubts[0]} if doubts else {})
+            seen |= {PRINTED: True} if isinstance(calls.own.inject, str) and not calls.own.observe else {}
             return Evidence(not doubts, mechanism, injected_ns, now_ns(), before, seen)
         await asyncio.sleep(POLL_S)
 
@@ -195,15 +199,17 @@ async def _observed_after_heal(
 ) -> tuple[dict[str, object], dict[str, str]]:
     """Returns what `observe` shows on each node, and the reasons why the fault may still be active on some of them.
 
-    A fault has ended if `observe` has its old value again. A new value is enough if `heal` has caused it.
+    A fault has ended if `observe` has its old value again, at least in a part that the fault has changed.
     """
     after, errors = await calls.of("observe")
     doubts: dict[str, str] = {}
     for (own, name), (usual, during) in calls.cluster.observed.items():
-        if own == family and name in errors:
+        if own != family:
+            continue
+        if name in errors:
             doubts[name] = f"`observe` failed on {name}: {errors[name]}"
-        elif own == family and name in after and usual != after[name] in (during, before.get(name, during)):
-            doubts[name] = f"`observe` still returns {after[name]!r} on {name} after `heal`"
+        elif name in after and not has_reverted(usual, during, before.get(name, during), after[name]):
+            doubts[name] = f"`observe` returns {after[name]!r} on {name} after `heal`, and not {usual!r}"
     return after, doubts
 
 

@@ -75,6 +75,7 @@ class Formation:
             await self._set_up()
         await self._first_read()
         await self._check_properties()
+        connections.begin(self.cluster.nodes)
 
     async def formed(self) -> bool:
         try:

@@ -27,6 +27,7 @@ from sunder.harness.systems.system import System as AnySystem
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads import WORKLOADS
 from sunder.workloads.several import Several
+from sunder.workloads.workload import Workload
 
 if TYPE_CHECKING:
     from sunder.harness.systems.custom import System
@@ -58,9 +59,11 @@ def of(system: System) -> dict[str, Any]:
     workload = WORKLOADS[system.settings.workload]
     if isinstance(workload, Several):
         several = [pair for part in workload.parts for pair in of(system.only(part.name)).items()]
-        return dict(several) | {checker: terms for checker, terms in several if terms}
+        return (
+            dict(several) | {checker: terms for checker, terms in several if terms} | {"availability": True}
+        )
     found: dict[str, Any] = {
-        "availability": True,
+        "availability": system.client_type().load is None or {"operations": _needed(workload)},
         "formation": True,
         **of_nodes(system, system.settings.families),
     }
@@ -79,6 +82,12 @@ def of(system: System) -> dict[str, Any]:
     if workload.name == "set" and system.promised().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
+
+
+def _needed(workload: Workload) -> list[str]:
+    """Returns the operations that a client's own `load` must choose. The final reads make up for the others."""
+    optional = ("delete", "assign", "dequeue", "drain", workload.final_f)
+    return [f for f in workload.operations if f not in optional]
 
 
 def of_nodes(system: AnySystem, families: Sequence[str]) -> dict[str, Any]:

@@ -96,3 +96,37 @@ def test_a_node_that_answers_no_final_read_is_named(before: str, final: str, sai
     verdict = Availability().check(History(Header(guarantees={"availability": True}), events))
     assert verdict.valid is Valid.VALID
     assert ("n2" in verdict.not_judged) is said
+
+
+@pytest.mark.parametrize(
+    ("after", "keys", "needed", "reason"),
+    [
+        (["put", "get"] * 30, 2, ["put"], ""),
+        (["put", "get"] * 30, 2, ["put", "cas"], "`load` never chose cas"),
+        (["put"] * 50 + ["get"] * 20, 2, ["put"], "clients overwrote the keys before they read them"),
+        (["put"] * 50 + ["get"] * 20, 100, ["put"], ""),
+        (["put"] * 2 + ["get", "put"] * 30, 2, ["put"], ""),
+    ],
+    ids=["mixed", "no cas", "late reads", "final reads see old writes", "bad luck"],
+)
+def test_the_load_of_a_user_must_test_the_promise(
+    after: list[str], keys: int, needed: list[str], reason: str
+) -> None:
+    events = [Op(NEMESIS, "info", "phase", value="safety")]
+
+    def both(process: int | str, f: str, key: int = 0, **meta: object) -> None:
+        events.extend(Op(process, kind, f, f"k{key % keys}", meta=meta) for kind in ("invoke", "ok"))
+
+    for key in range(keys):
+        both(1, "put", key)
+    both(NEMESIS, "kill", family="kill")
+    for key, f in enumerate(after):
+        both(1, f, key)
+    events.append(Op(NEMESIS, "info", "phase", value="heal"))
+    for key in range(keys):
+        both(1, "get", key, final=True)
+    verdict = Availability().check(
+        History(Header(guarantees={"availability": {"operations": needed}}), events)
+    )
+    assert verdict.valid is (Valid.UNKNOWN if reason else Valid.VALID)
+    assert reason in verdict.reason

@@ -87,6 +87,28 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
         assert ("expected under disk-full" in verdict.not_judged) is is_expected
 
 
+ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]
+
+
+@pytest.mark.parametrize(
+    ("faults", "second", "text", "is_excused"),
+    [
+        (FILLED, 3, "No space left on device", True),
+        (FILLED, 1, "No space left on device", False),
+        (FILLED, 7, "No space left on device", False),
+        (ROT, 3, "No space left on device", False),
+        (ROT, 7, "2 damaged records skipped", True),
+        ([*ROT, (5, "wipe", "wipe", {}), *RESTARTS], 15, "2 damaged records skipped", False),
+    ],
+    ids=["during", "before", "after", "other cause", "lasting damage", "after a wipe"],
+)
+def test_a_disk_error_needs_an_earlier_fault_that_can_still_cause_it(
+    faults: list[Fault], second: float, text: str, is_excused: bool
+) -> None:
+    verdict = verdicts(run([], [logged(second, text, "disk")], faults))[1]
+    assert verdict.valid is (Valid.VALID if is_excused else Valid.INVALID)
+
+
 def test_the_text_of_an_earlier_process_does_not_explain_an_exit() -> None:
     history = run([ended(2.5), ended(4.5)], [logged(2.4, "no space left", "expected")], FILLED, FULL)
     [crash] = verdicts(history)[0].anomalies

@@ -107,6 +107,7 @@ OWN = did("custom", N1, before={"n1": "0"}, after={"n1": "1"})
     [
         ("1", "0", {}),
         ("1", "1", {"heal:mine": "the fault mine is still active on n1"}),
+        ("1", "2", {"heal:mine": "the fault mine may still be active on n1"}),
         ("0", "0", {"fault:mine": "the fault mine ended on n1 before its heal at 3 s"}),
     ],
 )
@@ -115,6 +116,73 @@ def test_observe_proves_a_fault_of_the_user_and_its_heal(
 ) -> None:
     found = open_ones("mine", OWN, did("end-custom", N1, before={"n1": before}, after={"n1": after}))
     assert {name: text.partition(":")[0] for name, text in found.items()} == wanted
+
+
+@pytest.mark.parametrize(
+    ("values", "is_healed"),
+    [
+        (("rw, term 3", "ro, term 3", "ro, term 4", "rw, term 5"), True),
+        (("rw, term 3", "ro, term 4", "ro, term 4", "ro, term 5"), False),
+        (({"ro": 0, "n": 1}, {"ro": 1, "n": 1}, {"ro": 1, "n": 1}, {"ro": 0, "n": 2}), True),
+        (({"ro": 0, "n": 1}, {"ro": 1, "n": 1}, {"ro": 1, "n": 1}, {"ro": 1, "n": 0}), False),
+        (("", "flag", "flag other", "other"), True),
+        (("", "flag a", "flag a", "flag a b"), False),
+        (("", "1", "1", "2"), False),
+    ],
+)
+def test_a_heal_must_undo_a_change_of_its_fault_but_counters_may_move_on(
+    values: tuple[Any, ...], is_healed: bool
+) -> None:
+    usual, during, before, after = ({"n1": each} for each in values)
+    steps = did("custom", N1, before=usual, after=during), did("end-custom", N1, before=before, after=after)
+    assert [*open_ones("mine", *steps)] == ["heal:mine"] * (not is_healed)
+
+
+def test_only_a_method_of_a_momentary_fault_can_do_without_observe() -> None:
+    lasting = did("custom", N1, after={"n1": "OK"}), did("end-custom", N1)
+    assert "give it an `observe`" in open_ones("mine", *lasting)["fault:mine"]
+    once = {**N1, "instant": True}
+    assert open_ones("mine", did("custom", once, after={"n1": "OK", "printed": True}))
+    assert not open_ones("mine", did("custom", once, after={"n1": "n2 leads now"}))
+    assert not open_ones("mine", OWN, did("end-custom", N1)), (
+        "with `reverts = False`, the heal is not observed"
+    )
+
+
+def test_one_power_loss_that_misses_a_file_spoils_the_others() -> None:
+    steps = did("power-loss", N1), did("power-loss", N1, after={"unconfirmed": "outside"}), did("restart", N1)
+    assert open_ones("power", *steps) == {"fault:power": "outside"}
+
+
+CROSSING = """
+    nemesis invoke partition {"blocked":BLOCKED} family=partition
+    nemesis ok     partition {"verified":true}
+    0 invoke put 7 key=x node=n1
+    0 ok     put 7 key=x node=n1
+    1 invoke get key=x node=n3
+    1 ok     get [READ] key=x node=n3
+    nemesis invoke heal-partition family=partition heal=true
+    nemesis ok     heal-partition {"verified":true,"fired":9}
+    probe invoke connections
+    probe ok     connections {"direct":DIRECT}
+"""
+
+
+@pytest.mark.parametrize(
+    ("blocked", "read", "direct", "crosses"),
+    [
+        ('[["n1","n3"],["n2","n3"]]', "7", "true", True),
+        ('[["n1","n3"],["n2","n3"]]', "6", "true", False),
+        ('[["n1","n3"],["n2","n3"]]', "7", "false", False),
+        ('[["n1","n3"]]', "7", "true", False),
+        ('[["n3","n1"],["n3","n2"]]', "7", "true", False),
+    ],
+    ids=["crosses", "old value", "driver chooses its nodes", "through n2", "other direction"],
+)
+def test_no_data_may_cross_a_partition(blocked: str, read: str, direct: str, crosses: bool) -> None:
+    text = CROSSING.replace("BLOCKED", blocked).replace("READ", read).replace("DIRECT", direct)
+    verdict = Faults().check(parse(text, Header(nodes=("n1", "n2", "n3"), families=("partition",))))
+    assert ("did not stop the data" in verdict.reason, bool(verdict.reason)) == (crosses, crosses)
 
 
 PARTLY = did("heal-partition", verified=False, fired=9, after={"lost": ["n1>n2"]})

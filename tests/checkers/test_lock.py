@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from itertools import combinations, pairwise, permutations
+from typing import Any
 
 import pytest
 
@@ -56,3 +57,22 @@ def test_a_lock_is_invalid_exactly_if_no_order_explains_the_answers(*, fenced: b
         assert (Lock().check(history).valid is not Valid.INVALID) is right, f"seed {seed}"
         seen[right] += 1
     assert min(seen.values()) > 30
+
+
+@pytest.mark.parametrize(
+    ("last", "error", "valid"),
+    [
+        ([("release", "ok")], "`acquire` changed nothing", Valid.UNKNOWN),
+        ([("release", "ok")], "no leader", Valid.VALID),
+        ([("release", "info")], "`acquire` changed nothing", Valid.VALID),
+        ([("release", "ok"), ("acquire", "info")], "`acquire` changed nothing", Valid.VALID),
+    ],
+    ids=["leaked", "unavailable", "perhaps still held", "perhaps held again"],
+)
+def test_a_free_lock_that_nobody_gets_ends_the_test(
+    last: list[tuple[str, Any]], error: str, valid: Valid
+) -> None:
+    steps: list[tuple[str, Any]] = [("acquire", "ok"), ("release", "ok"), ("acquire", "ok"), *last]
+    events = [Op(0, kind, f, "a") for f, outcome in steps for kind in ("invoke", outcome)]
+    events += [Op(1, "invoke", "acquire", "a"), Op(1, "fail", "acquire", "a", error=error)] * 10
+    assert Lock().check(History(Header(guarantees={"lock": True}), events)).valid is valid

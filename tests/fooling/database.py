@@ -18,10 +18,11 @@ SABOTAGES = {
 }
 """Shell commands that run on every node, and keep sunder's faults or heals from working."""
 
-ADDRESSES = {}
+ADDRESSES, MEMORY = {}, {}
 
 WRAPPERS = {
     "thread-dies-in-a-log-file": "exec {} >>/tmp/output 2>&1",
+    "alarms-go-nowhere": "exec {} 2>/dev/null",
     "exits-inside-a-loop": "while :; do {}; done",
 }
 """Commands around the server that hide its defect."""
@@ -74,6 +75,16 @@ class IgnoresItsNode:
         super().open(node._replace(address=ADDRESSES["n1"]))
 
 
+class Remembers:
+    """Opens a connection, but keeps the values in its own memory."""
+
+    def read(self, key):
+        return MEMORY.get(key)
+
+    def write(self, key, value):
+        MEMORY[key] = value
+
+
 class StaleReads:
     reads = "own"
 
@@ -112,6 +123,10 @@ class Database(sunder.System):
     restart_seconds = 4.0
     last_read_seconds = 3.0
     replicas_agree = True
+
+    @property
+    def standbys_serve(self):
+        return not self.defect.startswith("standby")
 
     def command(self, node, nodes):
         ADDRESSES[node.name] = node.address

@@ -6,7 +6,8 @@ import sunder
 class Arm(sunder.Fault):
     """Tells the database or the saboteur that its time has come."""
 
-    inject = "touch /tmp/armed; echo armed"
+    inject = "touch /tmp/armed"
+    observe = "ls /tmp | grep -c '^armed' || true"
 
 
 class ReadOnly(sunder.Fault):
@@ -31,3 +32,13 @@ class NeverHeals(ReadOnly):
 
 class EndsEarly(ReadOnly):
     inject = "touch /tmp/read-only; setsid sh -c 'sleep 1; rm /tmp/read-only' >/dev/null 2>&1 &"
+
+
+class Unobserved(sunder.Fault):
+    inject = "echo OK"
+
+
+class HealsToThirdValue(ReadOnly):
+    heal = "echo ended >>/tmp/read-only"
+    observe = "cat /tmp/read-only 2>/dev/null || echo writable"
+    effect_seconds = 0.5

@@ -56,6 +56,8 @@ class Variant:
     """The values of features without which this is no defect, or cannot be seen."""
     client: str = ""
     flags: str = ""
+    is_nightly: bool = False
+    """Whether CI leaves out all its rows, because a cheaper test shows the same."""
 
 
 ARM = "at: 3s, fault: arm, nodes: n3"
@@ -126,6 +128,28 @@ VARIANTS = {
     ),
     "heal-does-nothing": Variant(
         "unknown", "heal:never-heals", ("at: 3.5s, fault: never-heals, nodes: n1, for: 1s",)
+    ),
+    "heal-shows-a-third-value": Variant(
+        "unknown",
+        "heal:heals-to-third-value",
+        ("at: 3.5s, fault: heals-to-third-value, nodes: n1, for: 1s",),
+        is_nightly=True,
+    ),
+    "fault-only-prints": Variant(
+        "unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",), is_nightly=True
+    ),
+    "alarms-go-nowhere": Variant("unknown", "log:n3", is_nightly=True),
+    "writes-outside-its-data": Variant(
+        "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",), is_nightly=True
+    ),
+    "standby-hangs": Variant(
+        "unknown",
+        "node:n3",
+        (KILL,),
+        {"clients": ("at-leader",), "level": ("linearizable",), "backup": ("no",)},
+    ),
+    "client-remembers": Variant(
+        "unknown", "formation", needs={"level": ("linearizable",), "backup": ("no",)}, client="Remembers"
     ),
 }
 

@@ -43,6 +43,7 @@ class Node:
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
         self.is_cut_off, self.read = False, set()
+        self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
     def apply(self, entry: list) -> None:
         key, value, replaced = entry
@@ -78,6 +79,9 @@ class Node:
     def write(self, entries: list) -> None:
         self.file.writelines(json.dumps(entry) + "\n" for entry in entries)
         self.file.flush()
+        if DEFECT == "writes-outside-its-data":
+            print(entries, file=self.outside, flush=True)
+            Path(FOLDER, "statistics").write_text(str(len(self.entries)))
         os.fsync(self.file.fileno())
 
     async def answer(self, what: str, *rest):
@@ -191,12 +195,14 @@ class Node:
     async def start(self) -> None:
         if RESTARTED and DEFECT == "aborts-in-recovery":
             os.abort()
-        if RESTARTED and DEFECT == "hangs-in-recovery":
+        if RESTARTED and DEFECT in ("hangs-in-recovery", "standby-hangs"):
             await asyncio.Event().wait()
         if self.is_primary:
             self.recover()
         while not self.is_primary and not self.generation:
             await asyncio.gather(self.copy(), asyncio.sleep(0.05), return_exceptions=True)
+        if DEFECT.startswith("standby") and not self.is_primary:
+            await self.follow()
         server = await asyncio.start_server(self.serve, "0.0.0.0", PORT, limit=LINE_BYTES_MAX)
         await asyncio.gather(
             server.serve_forever(), self.misbehave(), *([] if self.is_primary else [self.follow()])

@@ -1,6 +1,6 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-CI runs all rows of the correct database, and the first row of each defect. These are the others:
+CI runs all rows of the correct database, and the first row of most defects. These are the others:
 
     pytest -n 4 --dist load -m nightly tests/fooling
 """
@@ -36,7 +36,9 @@ def cases() -> list:
         pytest.param(
             row,
             id="-".join([name, *(value for value in row[1].values() if value != "no")]),
-            marks=pytest.mark.docker if i == 0 or variant.verdict == "valid" else pytest.mark.nightly,
+            marks=pytest.mark.docker
+            if (i == 0 and not variant.is_nightly) or variant.verdict == "valid"
+            else pytest.mark.nightly,
         )
         for name, variant in VARIANTS.items()
         for i, row in enumerate(rows(name))

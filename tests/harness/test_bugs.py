@@ -36,6 +36,7 @@ from sunder.nemeses.schedule import Schedule, TimedOp
 
 LOST, DIVERGED = "lost_writes/lost", "convergence/diverged"
 UNSHRUNK = "convergence/unshrunk"
+TRACE = "logs/traceback/drain"
 """A failure whose run still has many operations."""
 
 
@@ -340,7 +341,8 @@ class Nights:
         for seed, fingerprints in enumerate(cells, 1):
             folder = self.folder / "cart" / f"{night.id}-{seed}"
             for fingerprint in fingerprints or ():
-                small_run(small_runs.folder_of(folder, fingerprint))
+                if fingerprint != TRACE:  # the night had no time to shrink it
+                    small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(
                     msgspec.json.encode(written(resolve({"seed": seed})))
                 )
@@ -534,6 +536,20 @@ def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_
 
     found = named(nights.run(*[(LOST, UNSHRUNK)] * cells, run_cells=run_cells))
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
+
+
+@pytest.mark.parametrize("verdict", [Valid.VALID, Valid.UNKNOWN])
+def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
+    repository: Repository, nights: Nights, verdict: Valid
+) -> None:
+    guilty = repository.commit("Simplify hints", add="lost_writes-lost")
+
+    def run_cells(queue: Queue, workers: int, **_: object) -> Iterator[CellResult]:
+        while cell := queue.take(()):
+            yield CellResult(cell[0], Answer(verdict=verdict, sentence=""))
+
+    found = named(nights.run(*[(LOST, TRACE)] * 3, run_cells=run_cells))
+    assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
 
 
 def test_a_bug_that_no_cell_shows_stays_open_while_its_small_run_fails(

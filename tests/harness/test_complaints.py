@@ -146,7 +146,13 @@ TASK = "Task exception was never retrieved\nfuture: <Task finished>"
         ("run.sh: line 4:    17 Aborted                 (core dumped) ./db", "crash"),
         ("2026-01-02 03:04:05,000 INFO exited: db (terminated by SIGABRT; not expected)", "crash"),
         ("INFO db: assertion failed: size > 0", "assertion"),
-        ("ERROR compaction failed: java.lang.OutOfMemoryError: Java heap space", "crash"),
+        ("ERROR compaction failed: java.lang.OutOfMemoryError: Java heap space", "exception"),
+        (
+            "java.lang.OutOfMemoryError: Java heap space\n\tat org.example.Cache.grow(Cache.java:7)",
+            "exception",
+        ),
+        ('Exception in thread "main" java.lang.OutOfMemoryError: Java heap space', "thread"),
+        ("Terminating due to java.lang.OutOfMemoryError: Java heap space", "crash"),
     ],
 )
 def test_an_error_is_an_alarm_only_if_the_program_did_not_handle_it(text: str, kind: str) -> None:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 from local_shell import LocalShell
 
@@ -137,6 +138,60 @@ def test_log_files_are_copied_but_data_and_earlier_lines_are_not(folder: Path) -
     command = "exec 2>errors; echo oops >&2; touch started; sleep 600"
     copied = play(folder, f"{command}; :", scene).log_files.outputs(0)
     assert {Path(path).name: each.text for path, each in copied.items()} == {**logs, "errors": "oops"}
+
+
+@pytest.mark.parametrize(
+    ("rotate", "lines"),
+    [
+        ("mv db.log db.log.1", "abd"),
+        ("cp db.log db.log.1; : >db.log", "abd"),
+        ("mv db.log db.log.2; touch -d '1 second ago' db.log.2; echo INFO c >db.log.1", "abcd"),
+        ("gzip db.log", "ad"),
+        (": >db.log", "ad"),
+    ],
+    ids=["renamed", "copied", "twice", "compressed", "emptied"],
+)
+def test_a_rotated_log_is_followed_or_has_a_gap(folder: Path, rotate: str, lines: str) -> None:
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "serving")
+        await node.remote.run(f"cd {folder}; sleep 0.02; echo INFO a >db.log")
+        await node.notice_exits()
+        await node.remote.run(f"echo INFO b >>db.log; {rotate}; echo INFO d, which is longer >>db.log")
+        await node.notice_exits()
+
+    files = play(folder, "SERVER reopens", scene).log_files
+    [log] = files.outputs(0).values()
+    assert "".join(line[5] for line in log.text.splitlines()) == lines
+    assert ("was rotated" in files.problem) == ("b" not in lines)
+
+
+@pytest.mark.parametrize(
+    ("redirection", "is_lost", "diverted"),
+    [(">/dev/null", False, ""), ("2>/dev/null", True, ""), ("2>&1 | cat >/dev/null", False, "pipe")],
+)
+def test_alarms_that_go_nowhere_are_noticed(
+    folder: Path, redirection: str, is_lost: bool, diverted: str
+) -> None:
+    async def scene(node: RunningNode) -> None:
+        node.program = msgspec.structs.replace(node.program, logs=())
+        await appears(folder / "serving")
+        await node.notice_exits()
+        await node.notice_exits()
+
+    files = play(folder, f"SERVER reopens {redirection}", scene).log_files
+    assert ("goes to /dev/null" in files.problem, files.diverted) == (is_lost, diverted)
+
+
+def test_only_data_that_changes_counts_as_written_outside_the_data_directory(folder: Path) -> None:
+    async def scene(node: RunningNode) -> None:
+        node.program = msgspec.structs.replace(node.program, directory=str(folder / "data"))
+        await appears(folder / "started")
+        await node.notice_exits()
+        assert await node.written_outside() == [str(folder / "wal")]
+
+    writing = "echo a >&3; echo a >&4; echo INFO a >&5"
+    opening = "mkdir data; sleep 0.02; exec 3>wal 4>data/table 5>db.log 6>pid; echo 1 >&6"
+    play(folder, f"{opening}; {writing}; touch started; while :; do {writing}; sleep 0.01; done", scene)
 
 
 def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Path) -> None:

@@ -22,12 +22,12 @@ from sunder.harness.run import configuration, plugins
 from sunder.harness.run.plans import workload_options
 from sunder.harness.run.provisioning import build_world
 from sunder.harness.systems import custom
-from sunder.harness.systems.driver import UNCHANGED, DriverConnection
+from sunder.harness.systems.driver import DriverConnection
 from sunder.harness.systems.registry import SYSTEMS
 from sunder.harness.worlds.nodes.world import NodesWorld
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
-from sunder.history.op import Header, Op
+from sunder.history.op import UNCHANGED, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS

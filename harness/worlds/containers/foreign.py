@@ -4,9 +4,10 @@ are already running.
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from concurrent.futures import wait
 from http import HTTPStatus
 from pathlib import Path
@@ -39,7 +40,7 @@ from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode, addre
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.agents import guard
 from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
-from sunder.harness.worlds.nodes.node import NotReady
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive, pack
 from sunder.harness.worlds.processes import concurrently
@@ -97,6 +98,8 @@ class ForeignContainers(Containers):
         """
         self._earlier_logs: dict[str, bytes] = {}
         """The logs of containers that an upgrade has replaced."""
+        self._printed: dict[str, float] = {}
+        """For each container whose log the engine rotates, a time before which this log had a line."""
         self._data = data
         self._data_mb = data_mb
         self._began_ns = time.time_ns()
@@ -167,6 +170,21 @@ class ForeignContainers(Containers):
             self._ids[node] = made
             return made
 
+    async def check(self, nodes: Mapping[str, RunningNode]) -> None:
+        def note() -> None:
+            with open_engine() as client:
+                api: Any = client.api
+                for id in (self._ids[node] for node in nodes):
+                    kept = api.inspect_container(id)["HostConfig"]["LogConfig"]
+                    is_rotated = kept["Type"] == "local" or "max-size" in (kept["Config"] or ())
+                    if is_rotated and api.logs(id, tail=1):
+                        self._printed[id] = time.time()
+
+        with contextlib.suppress(
+            docker.errors.DockerException
+        ):  # `collect` reports a log that cannot be read
+            await call_async(COPY_S, note)
+
     async def collect(self, node: str) -> None:
         def read() -> bytes:
             with open_engine() as client:
@@ -181,8 +199,13 @@ class ForeignContainers(Containers):
 
     def _log_of(self, api: Any, node: str) -> bytes:
         """Returns what the node's containers have printed, with a time before each line."""
-        since = self._began_ns // 10**9 if self._running else None
-        return self._earlier_logs.get(node, b"") + api.logs(self._ids[node], timestamps=True, since=since)
+        since, id = self._began_ns // 10**9 if self._running else None, self._ids[node]
+        log = api.logs(id, timestamps=True, since=since)
+        if id in self._printed and not api.logs(id, until=self._printed[id]):
+            self.unread[node] = (
+                "the engine has dropped its first lines. Increase the logging option `max-size`"
+            )
+        return self._earlier_logs.get(node, b"") + log
 
     def _make(self, client: Engine, image: str, service: Service) -> str:
         """Also gives each node a file for the Antithesis SDK, if its files can be changed."""

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 from operator import eq
+from pathlib import PurePosixPath
 from shlex import join, quote
 
 from sunder.harness.worlds.nodes.remote import Remote
@@ -23,6 +24,8 @@ BYTES_MAX = 64_000_000
 READ_BYTES_MAX = 4_000_000
 HEAD_BYTES = 2000
 CANDIDATES_MAX = 200
+ANCHOR_BYTES = 200
+COMPRESSED = (".gz", ".zip", ".zst", ".xz", ".bz2")
 
 LIMITED = "timeout -s KILL 3"
 """Ends a command that hangs, because a fault has stopped the disk."""
@@ -53,11 +56,21 @@ def is_log(path: str, head: str) -> bool:
     return bool(_SANITIZER.match(head) or (is_named and _LOG_LINE.search(head)))
 
 
+def lost_at(place: str) -> str:
+    """Says that the alarms of a server are lost, because its standard error leads to this place."""
+    return (
+        f"the server's standard error goes to {place}, so its alarms are lost. Let it run in the foreground without "
+        "redirection, or name the file that gets its stack traces in `logs`"
+    )
+
+
 @dataclass
 class _File:
     read: int
     """The number of bytes that were copied or skipped."""
     inode: str
+    anchor: bytes = b""
+    """The last bytes that were copied. They show whether a file is still the same, under whichever name."""
     tried: int = 0
     """The size at which the file did not look like a log yet."""
     is_log: bool = False
@@ -78,8 +91,17 @@ class LogFiles:
         self._began_ns = self._looked_ns = time.monotonic_ns()
         self._is_first = True
         self._bytes = 0
+        self._running = 0
+        self._is_restarted = False
+        """Whether the server was down or has changed since the last look. It may then have replaced its logs."""
         self.problem = ""
         """Why some lines were not copied."""
+        self.diverted = ""
+        """The pipe or socket that is the server's standard error, unless the node's first process has it too."""
+
+    def has(self, path: str) -> bool:
+        """Whether this file is a log."""
+        return path in self._stderr or (path in self._files and self._files[path].is_log)
 
     def outputs(self, zero_ns: int) -> dict[str, Output]:
         """Returns the lines of each file by its path. Their times count from `zero_ns`."""
@@ -97,33 +119,59 @@ class LogFiles:
         }
 
     async def look(
-        self, processes: str, root: str, named: Sequence[str], folders: Sequence[str], *, known: str
+        self,
+        processes: str,
+        root: str,
+        named: Sequence[str],
+        folders: Sequence[str],
+        *,
+        known: str,
+        first: int,
+        server: int,
     ) -> None:
         """Copies the new lines of all log files. Raises NodeProblem if the machine does not answer.
 
         `processes` is a bash command that puts the node's PIDs into the variable `tree`. `root` is the path at which the
         shell sees the node's files. `named` are patterns for files that are logs for certain. `folders` are searched,
         if there are any, together with the folders that the processes use. `known` is the log that is read anyway.
+        `first` and `server` are the PIDs of the node's first process, and of the one that serves clients, or 0.
         """
         asked_ns = time.monotonic_ns()
-        paths = await self._candidates(processes, root, folders)
+        paths, errors = await self._candidates(processes, root, folders)
+        running = first if (server or first) in errors else 0
+        self._is_restarted, self._running = not running or running != self._running, running
+        if server in errors and not named:
+            self._note_stderr(errors[server], errors.get(first, ""))
         paths = [each for each in dict.fromkeys([*self._files, *paths]) if each not in (known, *self._data)]
         if paths or named:
             await self._read_all(root, paths, named, known)
         self._looked_ns, self._is_first = asked_ns, False
 
-    async def _candidates(self, processes: str, root: str, folders: Sequence[str]) -> list[str]:
-        """Returns the files that may be logs, among those that are open and those in the folders."""
+    def _note_stderr(self, own: str, usual: str) -> None:
+        """Notes whether the alarms of the server get lost. `usual` is the standard error of the node's first process."""
+        if own == "/dev/null" or own.endswith(" (deleted)"):
+            self.problem = lost_at(own)
+        elif own != usual and not own.startswith("/"):
+            self.diverted = own.partition(":")[0]
+
+    async def _candidates(
+        self, processes: str, root: str, folders: Sequence[str]
+    ) -> tuple[list[str], dict[int, str]]:
+        """Returns the files that may be logs, among those that are open and those in the folders.
+
+        Also returns the standard error of each process.
+        """
         reply = await self._remote.run(
             f"{{ {processes}\nset --; for each in $tree; do set -- $@ /proc/$each/fd /proc/$each/cwd; done; "
-            "[ $# = 0 ] || find $@ -maxdepth 1 -lname '/*' -printf '%f %l\\n'; "
+            "[ $# = 0 ] || find $@ -maxdepth 1 '(' -lname '/*' -o -name 2 ')' -printf '%p %l\\n'; "
             + (
                 "for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done; "
                 * bool(folders)
             )
             + "} 2>/dev/null"
         )
-        links = re.findall(r"^(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output, re.MULTILINE)
+        links = re.findall(r"(?m)^/proc/\S+/(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output)
+        errors = {int(pid): path for pid, path in re.findall(r"(?m)^/proc/(\d+)/fd/2 (.+)$", reply.output)}
         self._stderr |= {path for name, path in links if name == "2" and not path.endswith(" (deleted)")}
         found = [*sorted(self._stderr), *(path for _, path in links if re.fullmatch(_NAME, path))]
         if folders:
@@ -135,7 +183,8 @@ class LogFiles:
                 f"-regex {quote(f'{_NAME}|{_PID_SUFFIX}')} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
             )
             found += [each.removeprefix(root) for each in reply.output.splitlines()]
-        return [each for each in found if each in self._stderr or not _DATA.search(each)][:CANDIDATES_MAX]
+        found = [each for each in found if each in self._stderr or not _DATA.search(each)]
+        return found[:CANDIDATES_MAX], errors
 
     async def _read_all(self, root: str, paths: Sequence[str], named: Sequence[str], known: str) -> None:
         patterns = " ".join(root + re.sub(r"([^\w/*?.-])", r"\\\1", each) for each in named)
@@ -163,21 +212,63 @@ class LogFiles:
 
     async def _read(self, path: str, place: str, file: _File, inode: str, size: int, changed_ns: int) -> None:
         is_replaced = size < file.read or inode != file.inode
-        file.read, file.inode = 0 if is_replaced else file.read, inode
+        is_replaced = is_replaced or (
+            file.read < size and await self._anchor_at(place, file) not in (file.anchor, b"")
+        )
+        if is_replaced and file.is_log:
+            await self._read_rotated(path, place, file, changed_ns)
+        if is_replaced:
+            file.read, file.inode, file.anchor = 0, inode, b""
         if file.read < size != file.tried and not file.is_log:
             head = await self._remote.run(f"{LIMITED} head -c {HEAD_BYTES} {quote(place)} 2>/dev/null")
             file.is_log, file.tried = is_log(path, head.output), size if head.output else 0
             if not file.is_log and head.output and (size >= HEAD_BYTES or "\0" in head.output):
                 self._data.add(path)
+        await self._copy(place, file, size, changed_ns, may_repeat=is_replaced and self._is_restarted)
+
+    async def _anchor_at(self, place: str, file: _File) -> bytes:
+        """Returns the bytes that stand where the anchor stood. Returns none if they cannot be read."""
+        return file.anchor and await self._part(place, file.read - len(file.anchor), len(file.anchor))
+
+    async def _part(self, place: str, skipped: int, count: int) -> bytes:
+        part = f"{LIMITED} tail -c +{skipped + 1} {quote(place)} 2>/dev/null | head -c {count}"
+        return b64decode((await self._remote.run(f"{part} | base64 -w0")).output)
+
+    async def _read_rotated(self, path: str, place: str, file: _File, changed_ns: int) -> None:
+        """Copies the rest of a log that was renamed or copied, and the parts that were rotated after it."""
+        folder, name = PurePosixPath(place).parent, PurePosixPath(place).name
+        reply = await self._remote.run(
+            f"{LIMITED} find {quote(f'{folder}/')} -maxdepth 1 -type f -printf '%T@ %i %s %f\\n' 2>/dev/null | sort -n"
+        )
+        is_found = False
+        for inode, size, other in re.findall(r"(?m)^[\d.]+ (\d+) (\d+) (.+)$", reply.output):
+            part, is_same = str(folder / other), inode == file.inode
+            if other == name or not (is_same or other.startswith(name)):
+                continue
+            if is_found:
+                if other.endswith(COMPRESSED):
+                    is_found = False
+                    break
+                file.read, file.anchor = 0, b""
+            elif not (is_same or file.anchor) or await self._anchor_at(part, file) != file.anchor:
+                continue
+            is_found = True
+            await self._copy(part, file, int(size), changed_ns, may_repeat=False)
+        if not (is_found or self._is_restarted):
+            self.problem = (
+                f"{path} was rotated, and its last lines were gone before sunder read them. Let the database keep its "
+                "old logs in the same folder, without compression"
+            )
+
+    async def _copy(self, place: str, file: _File, size: int, changed_ns: int, *, may_repeat: bool) -> None:
+        """Copies new lines up to a size. With `may_repeat`, leaves out those that were copied from an earlier file."""
         while file.is_log and file.read < size:
             if self._bytes > BYTES_MAX or (not file.lines and len(self.outputs(0)) >= FILES_MAX):
                 self.problem = (
                     f"its log files are more than {FILES_MAX}, or larger than {BYTES_MAX // 10**6} MB"
                 )
                 return
-            count = min(size - file.read, READ_BYTES_MAX)
-            part = f"{LIMITED} tail -c +{file.read + 1} {quote(place)} 2>/dev/null | head -c {count}"
-            content = b64decode((await self._remote.run(f"{part} | base64 -w0")).output)
+            content = await self._part(place, file.read, min(size - file.read, READ_BYTES_MAX))
             # Leave an incomplete line for the next time.
             whole = content[: content.rfind(b"\n") + 1] or (
                 content if len(content) == READ_BYTES_MAX else b""
@@ -185,14 +276,14 @@ class LogFiles:
             if not whole:
                 return
             lines = [each.decode(errors="replace") for each in whole.splitlines()]
-            if is_replaced:  # a fault may have put an older copy back
+            if may_repeat:  # a fault may have put an older copy back
                 same = sum(takewhile(bool, map(eq, lines, file.lines)))
-                lines, is_replaced = lines[same:], False
+                lines, may_repeat = lines[same:], False
             earliest_ns = self._looked_ns if file.lines or file.is_stderr else self._began_ns
             now_ns = time.monotonic_ns()
             # A search may find a file long after its last line.
             latest_ns = changed_ns if earliest_ns < changed_ns < self._looked_ns else now_ns
             file.times.append(Written(len(file.lines), earliest_ns, latest_ns))
             file.lines += lines
-            file.read += len(whole)
+            file.read, file.anchor = file.read + len(whole), whole[-ANCHOR_BYTES:]
             self._bytes += len(whole)

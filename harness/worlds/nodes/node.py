@@ -30,6 +30,8 @@ CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
 SILENT = "no answer"
 """Why a connection attempt failed, if it was not even refused."""
+CHANGE_S = 0.3
+"""How long to watch whether a file changes."""
 CHILDREN_END_S = 2.0
 """The maximum time to wait until killed child processes have disappeared."""
 
@@ -313,8 +315,42 @@ class RunningNode:
         folders = () if self._has_searched else (self.program.directory, FOLDER, *self.shared_folders)
         named = [each if each.startswith("/") else f"{FOLDER}/{each}" for each in self.program.logs]
         processes = TREE + "".join(f"tree {pid}; " for pid in pids)
-        await self.log_files.look(processes, self.root, named, folders, known=self.log_file)
+        await self.log_files.look(
+            processes,
+            self.root,
+            named,
+            folders,
+            known=self.log_file,
+            first=self.pid,
+            server=server.pid if server else 0,
+        )
         self._has_searched = True
+
+    async def written_outside(self) -> list[str]:
+        """Returns the files outside the data directory to which the program is writing, except its logs."""
+        server, directory = self._listener.server, shlex.quote(self.program.directory)
+        reply = await self.remote.run(
+            f"{{ readlink -f {directory}; {TREE} tree {self.pid}; tree {server.pid if server else self.pid}; "
+            "for each in $tree; do find /proc/$each/fd -perm -u+w -xtype f -printf '%p %l\\n'; done; } 2>/dev/null"
+        )
+        folders = (self.program.directory, reply.output.partition("\n")[0] or ASSERTIONS, ASSERTIONS)
+        spared = tuple(f"{each.rstrip('/')}/" for each in (*folders, "/var/log", "/proc", "/sys", "/dev"))
+        files = {
+            link: path
+            for link, path in re.findall(
+                r"(?m)^(/proc/\d+/fd/(?![12] )\d+) (/.+)(?<! \(deleted\))$", reply.output
+            )
+            if not (path.startswith(spared) or self.log_files.has(path))
+        }
+        if not files:
+            return []
+        # Only a file that changes counts, because programs also keep files with locks and PIDs open.
+        stat = f"stat -Lc '%n %s %.9Y' {' '.join(files)} 2>/dev/null"
+        before, _, after = (
+            await self.remote.run(f"{stat}; echo =; sleep {CHANGE_S}; {stat}")
+        ).output.partition("=")
+        changed = [line.partition(" ")[0] for line in {*after.splitlines()} - {*before.splitlines()}]
+        return sorted({files[link] for link in changed if link in files})
 
     async def _notice_replacement(self) -> None:
         """Records the exit of a server that another program on the node has started again."""

@@ -18,12 +18,14 @@ from sunder.checkers.faults import UNCONFIRMED
 from sunder.harness.machine import limits
 from sunder.harness.machine.processes import interruptible
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, needed
+from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, explained
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, Program, Programs
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.remote import NodeProblem
+from sunder.harness.worlds.nodes.standbys import await_life
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import Processes, concurrently, from_each, restart, states
 from sunder.harness.worlds.world import (
@@ -50,6 +52,9 @@ SCRAPE_NS = 1_000_000_000
 
 LAST_ANSWER_S = 10.0
 """How long to wait for each node at the end of a run."""
+
+SETTLE_S = 0.5
+"""The minimum time from the last request until the last look at the processes, because a request may cause an exit."""
 
 
 class NodesWorld:
@@ -262,6 +267,9 @@ class NodesWorld:
         else:
             sizes = [*running.log_sizes, (time.monotonic_ns(), len(log))]
             times = [*_times_by_size(log, [(at_ns - zero_ns, size) for at_ns, size in sizes])]
+        files, problem = running.log_files.outputs(zero_ns), running.log_files.problem
+        if running.log_files.diverted and not (log or files or problem):
+            problem = lost_at(f"a {running.log_files.diverted} from which no line arrived")
         return Output(
             b"\n".join(log.splitlines()).decode(errors="replace"),
             times,
@@ -269,10 +277,8 @@ class NodesWorld:
                 (line, earliest_ns - zero_ns, at_ns - zero_ns)
                 for line, earliest_ns, at_ns in running.assertions
             ],
-            self.provider.unread.get(
-                node, running.log_files.problem if path.exists() else "it was not copied from the node"
-            ),
-            running.log_files.outputs(zero_ns),
+            self.provider.unread.get(node, problem if path.exists() else "it was not copied from the node"),
+            files,
         )
 
     # Clients
@@ -307,7 +313,9 @@ class NodesWorld:
         return await observe(self._nodes, self._mechanisms)
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:
+        settled = time.monotonic() + SETTLE_S * recovered
         down = await from_each(self._nodes.values() if recovered else (), _down)
+        await asyncio.sleep(max(0, settled - time.monotonic()))
         async with self._one_fault:
             unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
         down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
@@ -424,7 +432,7 @@ async def _down(node: RunningNode) -> str:
     """Waits a little for a node. Returns why it does not serve clients, or ""."""
     with contextlib.suppress(NodeProblem):
         if await node.answers(LAST_ANSWER_S):
-            return ""
+            return "" if node.is_cut_off or node.has_left else await await_life(node, LAST_ANSWER_S)
         if await node.state() == "dead":
             return EXITED
     return node.obstacle or "no answer"

@@ -8,6 +8,9 @@ import shlex
 from itertools import count
 from typing import Any
 
+import msgspec
+
+from sunder.checkers.faults import UNCONFIRMED, WHOLE_DISK
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.agents.disk.fuse import SUBTYPE
@@ -18,7 +21,7 @@ from sunder.harness.worlds.nodes.program import HOME
 from sunder.harness.worlds.processes import concurrently
 from sunder.harness.worlds.world import Support
 from sunder.nemeses.disk import DiskFault
-from sunder.nemeses.fault import Evidence
+from sunder.nemeses.fault import Evidence, tag_of
 
 WITH_FUSE = {
     "power": "SIGKILL, then a FUSE file system drops or tears a random subset of the unsynced writes",
@@ -116,7 +119,14 @@ class Disks(Mechanism):
             await self._ask(node.name, "probe")
 
     async def inject(self, fault: DiskFault) -> Evidence:
-        return await self._faults.inject(fault)
+        hit = [self.nodes[name] for name in fault.nodes] if tag_of(fault) in WHOLE_DISK else []
+        missed = next(filter(None, await concurrently(map(_missed_files, hit))), "")
+        evidence = await self._faults.inject(fault)
+        return (
+            msgspec.structs.replace(evidence, after={**evidence.after, UNCONFIRMED: missed})
+            if missed
+            else evidence
+        )
 
     async def _install(self, node: RunningNode) -> None:
         """Copies the file system's program to the node, and creates its directories."""
@@ -158,3 +168,13 @@ class Disks(Mechanism):
             "grep -q 'Input/output error'"
         )
         return not reply.status
+
+
+async def _missed_files(node: RunningNode) -> str:
+    """Says that the database writes to files that no disk fault reaches. Returns "" if it does not."""
+    if not (files := await node.written_outside()):
+        return ""
+    return (
+        f"{node.name} writes to {files[0]}, which disk faults do not reach, because it is outside {node.program.directory}. "
+        "Move the file into `data`. If it is a log, name it in `logs`"
+    )
