@@ -111,6 +111,8 @@ class Tracer:
         """The guilty commits that were taken out before failed jobs ran again. The values are as in `suspects`."""
         self.passed: set[tuple[int, int]] = set()
         """The jobs that passed without the commits in `left_out`."""
+        self.remained: set[str] = set()
+        """The fingerprints of the failures that cells still showed without these commits."""
         self.copies = SimpleQueue[Sequence[Versions]]()
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
@@ -244,7 +246,7 @@ class Tracer:
         failed = [
             finding._replace(run=str(folder / run_name(finding.run)))
             for finding in self.findings
-            if finding.run is not None and finding.fingerprint in self.explain_delay
+            if finding.run is not None and finding.fingerprint in self.explained
         ]
         # A job without a verdict may also hide a bug. Such a job has no run folder, so use the run folder of a job
         # with the same configuration and another seed.
@@ -362,7 +364,13 @@ class Tracer:
                     elif answer.verdict is Valid.INVALID:
                         shown = answer.fingerprints
                         remaining += [finding._replace(fingerprint=f, run=answer.folder) for f in shown]
+        self.remained = {finding.fingerprint for finding in remaining}
         return remaining
+
+    @property
+    def vanished(self) -> set[str]:
+        """The fingerprints of the failures that were gone when their cells ran again without the guilty commits."""
+        return {each.fingerprint for each in self.findings if each.cell in self.passed} - self.remained
 
 
 def _is_simulated(run: Path) -> bool:

@@ -12,6 +12,7 @@ import msgspec
 from sunder.checkers.health.faults import faults_without_effect, find_strike
 from sunder.harness.core.cluster.connection import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import UNCHANGED
 from sunder.workloads.set import KEY
 
 SECOND_NS = 1_000_000_000

@@ -34,7 +34,8 @@ class Fault:
     affects: ClassVar[Literal["links", "processes", "database"]] = "database"
     """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
     reverts: ClassVar[bool] = True
-    """Whether `heal` changes what `observe` returns. Set it to False if the effect stays, such as a new leader."""
+    """Whether `heal` brings back what `observe` returned before the fault. Set it to False if the effect stays, such as
+    a new leader."""
     world: ClassVar[type[World] | None] = None
     """The only world where this built-in fault works. If sunder dies, the machines of this world end the fault."""
     options: ClassVar[Mapping[str, Option]] = {}
@@ -57,7 +58,8 @@ class Fault:
     def inject(self, cluster: Cluster, node: Node) -> Any:
         """Injects the fault into the node.
 
-        If the fault has no `observe`, `inject` must return evidence that the fault took effect, such as the new leader.
+        Only a method of a fault without `heal` can do without `observe`. It must then return evidence that the fault
+        took effect, such as the new leader.
         """
         raise NotImplementedError
 

@@ -59,9 +59,13 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
     if isinstance(workload, Several):
         several = [pair for part in workload.parts for pair in derive(database, part).items()]
-        return dict(several) | {checker: parameters for checker, parameters in several if parameters}
+        return (
+            dict(several)
+            | {checker: parameters for checker, parameters in several if parameters}
+            | {"availability": True}
+        )
     found: dict[str, Any] = {
-        "availability": True,
+        "availability": database.client_type().load is None or {"operations": _needed(workload)},
         "formation": True,
         **of_nodes(database, database.test.families),
     }
@@ -80,6 +84,12 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     if workload.name == "set" and database.levels().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
+
+
+def _needed(workload: Workload) -> list[str]:
+    """Returns the operations that a client's own `load` must choose. The final reads make up for the others."""
+    optional = ("delete", "assign", "dequeue", "drain", workload.final_f)
+    return [f for f in workload.operations if f not in optional]
 
 
 def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from itertools import combinations, pairwise, permutations
+from typing import Any
 
 import pytest
 
@@ -31,7 +32,7 @@ def random_history(seed: int, *, fenced: bool) -> History:
     return History(Header(guarantees={"lock": True}), events)
 
 
-def explain_delay(history: History) -> bool:
+def explained(history: History) -> bool:
     """Whether the operations have an order in which acquires and releases alternate, and fencing tokens increase."""
     done = [op for op in history.operations if op.type == "ok"]
     unanswered = [op for op in history.operations if op.type == "info"]
@@ -52,7 +53,26 @@ def test_a_lock_is_invalid_exactly_if_no_order_explains_the_answers(*, fenced: b
     seen = {True: 0, False: 0}
     for seed in range(300):
         history = random_history(seed, fenced=fenced)
-        right = explain_delay(history)
+        right = explained(history)
         assert (Lock().check(history).valid is not Valid.INVALID) is right, f"seed {seed}"
         seen[right] += 1
     assert min(seen.values()) > 30
+
+
+@pytest.mark.parametrize(
+    ("last", "error", "valid"),
+    [
+        ([("release", "ok")], "`acquire` changed nothing", Valid.UNKNOWN),
+        ([("release", "ok")], "no leader", Valid.VALID),
+        ([("release", "info")], "`acquire` changed nothing", Valid.VALID),
+        ([("release", "ok"), ("acquire", "info")], "`acquire` changed nothing", Valid.VALID),
+    ],
+    ids=["leaked", "unavailable", "perhaps still held", "perhaps held again"],
+)
+def test_a_free_lock_that_nobody_gets_ends_the_test(
+    last: list[tuple[str, Any]], error: str, valid: Valid
+) -> None:
+    steps: list[tuple[str, Any]] = [("acquire", "ok"), ("release", "ok"), ("acquire", "ok"), *last]
+    events = [Op(0, kind, f, "a") for f, outcome in steps for kind in ("invoke", outcome)]
+    events += [Op(1, "invoke", "acquire", "a"), Op(1, "fail", "acquire", "a", error=error)] * 10
+    assert Lock().check(History(Header(guarantees={"lock": True}), events)).valid is valid

@@ -63,7 +63,7 @@ def random_history(seed: int) -> History:
     return History(Header(guarantees={"watch": True}), events)
 
 
-def explain_delay(history: History) -> bool:
+def explained(history: History) -> bool:
     """Whether the writes have an order in which every answer is a part of the log."""
     writes = list(history.select("put"))
     unanswered = [op for op in writes if op.type == "info"]
@@ -96,7 +96,7 @@ def test_a_watch_is_invalid_exactly_if_no_log_explains_the_answers() -> None:
     seen: Counter[bool] = Counter()
     for seed in range(400):
         history = random_history(seed)
-        right = explain_delay(history)
+        right = explained(history)
         valid = Watch().check(history).valid
         assert valid is not (Valid.INVALID if right else Valid.VALID), f"seed {seed}: {history.events}"
         seen[right] += 1

@@ -56,6 +56,8 @@ class Variant:
     """The values of features without which this is no defect, or cannot be seen."""
     client: str = ""
     flags: str = ""
+    is_nightly: bool = False
+    """Whether CI leaves out all its rows, because a cheaper test shows the same."""
 
 
 ARM = "at: 3s, fault: arm, nodes: n3"
@@ -64,6 +66,8 @@ KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
 LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
+LONGER = "--time 9s"
+"""Leaves time for several looks at a fault that has ended early, even on a busy machine."""
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
@@ -100,7 +104,7 @@ VARIANTS = {
     "returns-as-zombie": Variant("unknown", "formation", (KILL,)),
     "returns-read-only": Variant("unknown", "formation", (KILL,)),
     "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
-    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 2.5s"),
+    "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 1.5s"),
     "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
     "restore-fails": Variant("invalid", "restore", needs=BACKUP),
     # The test does not do what it says
@@ -110,11 +114,13 @@ VARIANTS = {
         "unknown", "fault:observes-noise", ("at: 3.5s, fault: observes-noise, nodes: n1, for: 1s",)
     ),
     "property-raises": Variant("unknown", "property:marker", client="WithBrokenProperty"),
-    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, CUT)),
-    "rules-vanish": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
-    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, CUT)),
+    "another-rule-accepts-the-traffic": Variant("unknown", "fault:partition", (ARM_ALL, LONG_CUT)),
+    "rules-vanish": Variant(
+        "unknown", "fault:partition", (ARM_ALL, LONG_CUT.replace("3s", "5s")), flags=LONGER
+    ),
+    "rules-stay": Variant("unknown", "heal:partition", (ARM_ALL, LONG_CUT)),
     "watchdog-resumes": Variant(
-        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 3s")
+        "unknown", "fault:pause", (ARM, "at: 3.5s, fault: pause, nodes: n3, for: 5s"), flags=LONGER
     ),
     "fault-misses": Variant("unknown", "fault:misses", ("at: 3.5s, fault: misses, nodes: n1, for: 1s",)),
     "fault-ends-early": Variant(
@@ -122,6 +128,28 @@ VARIANTS = {
     ),
     "heal-does-nothing": Variant(
         "unknown", "heal:never-heals", ("at: 3.5s, fault: never-heals, nodes: n1, for: 1s",)
+    ),
+    "heal-shows-a-third-value": Variant(
+        "unknown",
+        "heal:heals-to-third-value",
+        ("at: 3.5s, fault: heals-to-third-value, nodes: n1, for: 1s",),
+        is_nightly=True,
+    ),
+    "fault-only-prints": Variant(
+        "unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",), is_nightly=True
+    ),
+    "alarms-go-nowhere": Variant("unknown", "log:n3", is_nightly=True),
+    "writes-outside-its-data": Variant(
+        "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",), is_nightly=True
+    ),
+    "standby-hangs": Variant(
+        "unknown",
+        "node:n3",
+        (KILL,),
+        {"clients": ("at-leader",), "level": ("linearizable",), "backup": ("no",)},
+    ),
+    "client-remembers": Variant(
+        "unknown", "formation", needs={"level": ("linearizable",), "backup": ("no",)}, client="Remembers"
     ),
 }
 

@@ -42,6 +42,8 @@ class Node:
         self.generation, self.entries, self.values = 0, [], {}
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
+        self.is_cut_off, self.read = False, set()
+        self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
     def apply(self, entry: list) -> None:
         key, value, replaced = entry
@@ -77,6 +79,9 @@ class Node:
     def write(self, entries: list) -> None:
         self.file.writelines(json.dumps(entry) + "\n" for entry in entries)
         self.file.flush()
+        if DEFECT == "writes-outside-its-data":
+            print(entries, file=self.outside, flush=True)
+            Path(FOLDER, "statistics").write_text(str(len(self.entries)))
         os.fsync(self.file.fileno())
 
     async def answer(self, what: str, *rest):
@@ -91,10 +96,13 @@ class Node:
         if what == "log":
             return {"length": len(self.entries), "last": self.entries[-5:]}
         if what == "own" or (what == "get" and self.is_primary):
+            self.read.add(rest[0])
             garbled = DEFECT == "garbles-values" and RESTARTED
             return ["\x07garbage"] if garbled else self.values.get(rest[0], [])
         if not self.is_primary:
             try:
+                if self.is_cut_off and DEFECT.endswith("when-cut-off"):
+                    raise ConnectionError  # many quick answers make sure that one of them shows the defect
                 return await ask_primary(what, *rest)
             except OSError:
                 if what == "get" and DEFECT == "reads-stale-when-cut-off":
@@ -111,8 +119,10 @@ class Node:
                     return "refused"
                 if RESTARTED and DEFECT == "stays-read-only":
                     return "refused"
-                if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 4.5:
+                if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 6:
                     return "refused"
+                if RESTARTED and DEFECT == "loses-last-writes" and rest[0] in self.values.keys() - self.read:
+                    return "refused"  # a write must not hide the loss
                 self.write([[*rest]])
                 self.apply([*rest])
             case "changes":
@@ -133,12 +143,14 @@ class Node:
         while True:
             try:
                 await self.copy()
+                self.is_cut_off = False
             except OSError:
+                self.is_cut_off = True
                 print(HARMLESS, flush=True)
                 if DEFECT == "never-catches-up" and Path("/tmp/armed").exists():
                     return
                 if DEFECT == "catches-up-slowly" and Path("/tmp/armed").exists():
-                    await asyncio.sleep(12)
+                    await asyncio.sleep(18)
             await asyncio.sleep(0.03)
 
     async def misbehave(self) -> None:
@@ -183,12 +195,14 @@ class Node:
     async def start(self) -> None:
         if RESTARTED and DEFECT == "aborts-in-recovery":
             os.abort()
-        if RESTARTED and DEFECT == "hangs-in-recovery":
+        if RESTARTED and DEFECT in ("hangs-in-recovery", "standby-hangs"):
             await asyncio.Event().wait()
         if self.is_primary:
             self.recover()
         while not self.is_primary and not self.generation:
             await asyncio.gather(self.copy(), asyncio.sleep(0.05), return_exceptions=True)
+        if DEFECT.startswith("standby") and not self.is_primary:
+            await self.follow()
         server = await asyncio.start_server(self.serve, "0.0.0.0", PORT, limit=LINE_BYTES_MAX)
         await asyncio.gather(
             server.serve_forever(), self.misbehave(), *([] if self.is_primary else [self.follow()])

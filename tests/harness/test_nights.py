@@ -40,6 +40,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.configuration import variables
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, MissingDriver, Systems
+from sunder.harness.core.database import Database
 
 REALLY = pool.run_jobs
 FAKED = (

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, cast
 
 import pytest
 
+from sunder.harness.common import tasks
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes import node
 from sunder.harness.worlds.nodes import running as nodes_world
@@ -226,7 +227,7 @@ def test_a_long_wait_is_explained_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def wait(seconds: float) -> None:
-        with node.explain_delay("n1", lambda: "connection refused"):
+        with tasks.explain_delay("n1", lambda: "connection refused"):
             await asyncio.sleep(seconds)
 
     monkeypatch.setattr(node, "WARN_S", 0.05)

@@ -25,7 +25,7 @@ from sunder.harness.core.world import World
 from sunder.harness.report.wording import count
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
-from sunder.history.op import Header, Op
+from sunder.history.op import UNCHANGED, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS

@@ -18,10 +18,11 @@ from typing import Any
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
+from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.answers import WrongAnswer, checked, has_text_for_number, modelled
 from sunder.harness.core.properties import Property, Violated
 from sunder.harness.core.transport import Transport
-from sunder.history.op import GARBLED, NO_CONNECTION
+from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
 from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
 
 EMPTY_AT_FIRST = frozenset(
@@ -30,9 +31,6 @@ EMPTY_AT_FIRST = frozenset(
 """Workloads that need new keys in each run. With the old keys, their checkers would report values from earlier runs as
 errors."""
 
-
-UNCHANGED = "changed nothing"
-"""If a client's method returns False, the error of the operation ends with these words."""
 
 POLL_S = 0.05
 CLOSE_S = 1.0
@@ -83,6 +81,7 @@ class DriverConnection:
         self._choose = choose
         self._client: Client | None = None
         self._connected: Node | None = None
+        self._asked: Client | None = None
         self._closing: asyncio.Task[Any] | None = None
         self._thread = _Thread()
         hide_messages()
@@ -198,8 +197,9 @@ class DriverConnection:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
         client = await self._opened()
         client.hold_seconds = self.hold_ns / 1e9
+        first, self._asked = None if client is self._asked else sockets.Call.begin(), client
         try:
-            return await self._run(getattr(client, method), *arguments, **keywords)
+            answer = await self._run(getattr(client, method), *arguments, **keywords)
         except (Definite, Indefinite):
             raise
         except client.definite as problem:
@@ -213,6 +213,9 @@ class DriverConnection:
         except BaseException:
             self.close()
             raise
+        if first:
+            first.note(method, answer)
+        return answer
 
     @property
     def deletes(self) -> bool:
@@ -375,7 +378,7 @@ class _Thread:
     async def run(self, function: Callable[[], Any]) -> Any:
         if not self._started:
             self._started = True
-            threading.Thread(target=self._work, name="client", daemon=True).start()
+            threading.Thread(target=self._work, name=sockets.THREAD, daemon=True).start()
         done = Future[Any]()
         self._calls.put((done, function))
         return await asyncio.wrap_future(done)

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.health.faults import PRINTED, has_reverted
 from sunder.harness.common.options import Option
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.client import Node, describe
@@ -64,6 +65,7 @@ async def inject_custom(fault: Custom | EndCustom, cluster: Cluster) -> Evidence
                     usual, _ = cluster.observed.get((fault.family, name), (before[name], None))
                     cluster.observed[fault.family, name] = usual, after[name]
             seen = after | errors | ({"problem": doubts[0]} if doubts else {})
+            seen |= {PRINTED: True} if isinstance(calls.own.inject, str) and not calls.own.observe else {}
             return Evidence(not doubts, mechanism, injected_ns, now_ns(), before, seen)
         await asyncio.sleep(POLL_S)
 
@@ -121,15 +123,17 @@ async def _observed_after_heal(
 ) -> tuple[dict[str, object], dict[str, str]]:
     """Returns what `observe` shows on each node, and the reasons why the fault may still be active on some of them.
 
-    A fault has ended if `observe` has its old value again. A new value is enough if `heal` has caused it.
+    A fault has ended if `observe` has its old value again, at least in a part that the fault has changed.
     """
     after, errors = await calls.of("observe")
     doubts: dict[str, str] = {}
     for (own, name), (usual, during) in calls.cluster.observed.items():
-        if own == family and name in errors:
+        if own != family:
+            continue
+        if name in errors:
             doubts[name] = f"`observe` failed on {name}: {errors[name]}"
-        elif own == family and name in after and usual != after[name] in (during, before.get(name, during)):
-            doubts[name] = f"`observe` still returns {after[name]!r} on {name} after `heal`"
+        elif name in after and not has_reverted(usual, during, before.get(name, during), after[name]):
+            doubts[name] = f"`observe` returns {after[name]!r} on {name} after `heal`, and not {usual!r}"
     return after, doubts
 
 

@@ -19,7 +19,6 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.core.properties import Violated, properties_of
-from sunder.harness.worlds.nodes.node import explain_delay
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
 
@@ -89,6 +88,7 @@ class Formation:
                 "`start_seconds`"
             ) from None
         if database.read_every_node:
+            sockets.begin(self.cluster.nodes)
             self.first = await self.prove()
 
     async def formed(self) -> bool:

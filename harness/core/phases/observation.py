@@ -5,8 +5,10 @@ from contextlib import aclosing
 from typing import Any, cast
 
 import msgspec
+from sunder.checkers.properties import Calls
 
 from sunder.checkers.health.properties import Calls, explain_stop
+from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
@@ -33,11 +35,18 @@ def record_formation(session: Session) -> None:
 
 
 async def record_formation_again(session: Session) -> None:
-    """Records whether the nodes still form a cluster. A node that is down already leaves its own obligation open."""
-    if session.cluster.formation.first is None or await session.world.absent():
+    """Records whether the nodes still form a cluster, and whether the clients have talked to them.
+
+    A node that is down already leaves its own obligation open.
+    """
+    if session.cluster.formation.first is None:
         return
-    if (formed := await session.cluster.formation.prove_again()) is not None:
+    if (
+        not await session.world.absent()
+        and (formed := await session.cluster.formation.prove_again()) is not None
+    ):
         session.recorder.observe("formation", msgspec.to_builtins(formed))
+    session.recorder.observe("connections", msgspec.to_builtins(sockets.summarize()))
 
 
 class Observation:
