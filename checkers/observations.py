@@ -1,9 +1,12 @@
 """Finds what was observed on each node after the heal: its data, its hints, and the home replicas of each key."""
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from sunder.history.alarms import Exit, Processes
 from sunder.history.history import History, Operation
 from sunder.history.op import PROBE
 
@@ -59,3 +62,11 @@ def silent_hint_holders(history: History) -> list[str]:
 def keys_with_hints(history: History) -> set[Any]:
     """Returns the keys for which a node kept a hint in any stage."""
     return {key for name in STAGES for key in stage(history, name).keys_with_hints}
+
+
+def list_exits(history: History) -> Sequence[Exit]:
+    """Returns the exits that the harness has recorded. If they cannot be read, the checker `crashes` reports that."""
+    for look in history.select_observations("processes")[-1:]:
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(look.value, Processes).exits
+    return ()

@@ -12,6 +12,7 @@ from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.health import crossings
+from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import (
     Proof,
     Verdict,
@@ -21,7 +22,6 @@ from sunder.checkers.verdict import (
     get_guarantee_options,
     mark_met,
     mark_unmet,
-    unmet,
 )
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
@@ -140,9 +140,9 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     """Proves that the faults of a family had an effect until they were healed. `missed` are those that had none."""
     name = f"fault:{family}"
     if early := next(_early_ends(history, family), ""):
-        return unmet(name, early)
+        return mark_unmet(name, early)
     if flaw := next(_flaws(history, family), ""):
-        return unmet(name, flaw)
+        return mark_unmet(name, flaw)
     if not seen["verified"]:
         return mark_unmet(name, f"not tested: {family} ({_summary(seen)})")
     if missed and history.header.config.get("faults"):
@@ -177,7 +177,8 @@ def _crossing(history: History, position: int) -> str:
     fault, end = history.nemesis[position], next(_later(history, position), None)
     if end is None or not (found := crossings.find(history, _links(fault), fault.end, end.index)):
         return ""
-    if any(look.state.restarts for look in _looks_between(history, fault.index, end.end)):
+    exits = list_exits(history)
+    if any(fault.invoke.time <= each.at_ns and each.running_ns <= end.end_ns for each in exits):
         return ""
     write, read = found
     return (

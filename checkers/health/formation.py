@@ -142,7 +142,7 @@ def serving(history: History) -> tuple[str, ...]:
 def _proof(history: History) -> Proof:
     name = Formation.name
     if method := connections_of(history).unsent:
-        return unmet(
+        return mark_unmet(
             name,
             f"`{method}` of a new client answered without sending a packet, so this answer came from the client's own "
             "memory. Let it ask the node, and turn off caches and buffers of the driver",

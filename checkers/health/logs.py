@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.checkers.health import expected
 from sunder.checkers.health.faults import description
+from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -21,7 +22,7 @@ from sunder.checkers.verdict import (
     mark_met,
     mark_unmet,
 )
-from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match, Processes
+from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
 from sunder.history.history import NEVER, History, Operation
 
 DISK_FAULTS = ("fail-fsync", "fill-disk", "rot", "damage", "wipe", "rollback", "power-loss")
@@ -152,13 +153,7 @@ def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool
 
 
 def _exited_early(history: History, node: str) -> bool:
-    for look in history.select_observations("processes")[-1:]:
-        try:
-            exits = msgspec.convert(look.value, Processes).exits
-        except msgspec.ValidationError:  # the checker `crashes` reports this
-            break
-        return any(each.node == node and each.cause == STARTING_CLUSTER for each in exits)
-    return False
+    return any(each.node == node and each.cause == STARTING_CLUSTER for each in list_exits(history))
 
 
 def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
@@ -168,7 +163,7 @@ def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
     Damage that it has left in the files, and sectors that have rotted, last until the disk is wiped.
     """
     earliest_ns, latest_ns = alarm.between_ns or (0, NEVER)
-    own = [op for op in expected.harms(history) if node in (description(op).get("nodes") or ())]
+    own = [op for op in expected.disruptions(history) if node in (description(op).get("nodes") or ())]
     for fault in own:
         if fault.f not in DISK_FAULTS or fault.invoke.time > latest_ns:
             continue
@@ -186,7 +181,7 @@ def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
 def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if node in scan.unread:
-        return unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
+        return mark_unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
     if node not in scan.matches:
         return mark_unmet(name, f"the log of {node} was not scanned")
     if excepted and scan.left_out.get(node):

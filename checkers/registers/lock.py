@@ -66,7 +66,7 @@ def _leak(key: Any, ops: list[Operation]) -> str:
     if len(refused) < REFUSALS_MIN:
         return ""
     return (
-        f"{_named(key)} was refused {len(refused)} times from {refused[0].invoke.time / 1e9:.0f} s on, and never granted "
+        f"{_name_lock(key)} was refused {len(refused)} times from {refused[0].invoke.time / 1e9:.0f} s on, and never granted "
         "again, although no client held it. Check that `release` frees it, and that `acquire` returns False only if the "
         "lock is held"
     )

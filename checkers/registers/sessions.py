@@ -82,7 +82,7 @@ class Sessions:
         if not judged:
             # The system guarantees no session guarantees, so violations are only counted. Count them as for a system with
             # a single replica, which the default options of `SessionGuarantee` describe.
-            guarantee = SessionGuarantee(regular=history.header.has_quorums)
+            guarantee = SessionGuarantee(regular=bool(history.header.has_quorums))
         counts, found = SessionCounts(), Findings(self.rank)
         if history.once(is_plain):
             plain = RegisterSessions(history, guarantee.kinds, found)

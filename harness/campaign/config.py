@@ -254,7 +254,7 @@ def _configurations(
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:
-            job = configuration.complete_as(configuration.read(chosen, source))
+            job = configuration.completed(configuration.read(chosen, source))
             system, world = job.get("system", BUILT_IN), job.get("world", "sim")
             here = {k: v for k, v in own.items() if k == "options" or _concerns(k, system, world)}
             known = _known_options(system, world) if "options" in own else ()

@@ -112,7 +112,7 @@ class Tracer:
         self.passed: set[tuple[int, int]] = set()
         """The jobs that passed without the commits in `left_out`."""
         self.remained: set[str] = set()
-        """The fingerprints of the failures that cells still showed without these commits."""
+        """The fingerprints of the failures that jobs still showed without these commits."""
         self.copies = SimpleQueue[Sequence[Versions]]()
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
@@ -369,8 +369,8 @@ class Tracer:
 
     @property
     def vanished(self) -> set[str]:
-        """The fingerprints of the failures that were gone when their cells ran again without the guilty commits."""
-        return {each.fingerprint for each in self.findings if each.cell in self.passed} - self.remained
+        """The fingerprints of the failures that were gone when their jobs ran again without the guilty commits."""
+        return {each.fingerprint for each in self.findings if each.job in self.passed} - self.remained
 
 
 def _is_simulated(run: Path) -> bool:

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect, find_strike
-from sunder.harness.core.cluster.connection import UNCHANGED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import UNCHANGED
 from sunder.workloads.set import KEY

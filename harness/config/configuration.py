@@ -293,7 +293,7 @@ def check_world_settings(s: Settings) -> None:
         worlds = [name for name, world in WORLDS.items() if o.field in world_settings(world)]
         if worlds and s.world not in worlds and getattr(s, o.field) != o.default:
             raise UsageError(
-                f"--{o.name} needs --world {' or '.join(worlds)}: add that, or leave --{o.name} out"
+                f"--{o.name} has no effect in the world {s.world}: add --world {' or '.join(worlds)}, or leave --{o.name} out"
             )
 
 

@@ -89,7 +89,7 @@ def make_settings(test: Test) -> Settings:
         workload=test.workload.name,
         nemesis=test.families,
         faults=test.script and test.script.text,
-        checkers=tuple(checker.name for checker in test.checkers) or None,
+        checkers=test.checker_names or None,
         waive=tuple(test.waive) or None,
         nemesis_interval_seconds=test.nemesis_interval_seconds or test.database.nemesis_interval_seconds,
         seed=test.seed,

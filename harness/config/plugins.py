@@ -97,23 +97,24 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
 
     With `replaces`, it may take the name of another extension. The names of sunder's own things are never free.
     """
-    kind = cast("type[Any]", thing if isinstance(thing, type) else type(thing))
+    kind = _class_of(thing)
     source = source or kind.__module__
-    if isinstance(thing, Family):
-        return thing.name
+    if kind is Family:
+        return cast("Family", thing).name
     if issubclass(kind, Fault):
         if CUSTOM_FAULTS.get(kind.name) is not kind:
             add_fault(kind, source, (*SERIES,))
         return kind.name
     noun = next((noun for noun, (base, _) in KINDS.items() if base in kind.__mro__), "")
-    if not noun and isinstance(thing, Declared):
-        noun = "workload"
+    noun = "workload" if Declared in kind.__mro__ else noun
     if not noun:
         raise UsageError(
             f"{source}: {kind.__name__} is no extension: derive it from sunder.Database, sunder.Fault, sunder.Workload, "
             "sunder.Checker or sunder.World (see `sunder docs extending`)"
         )
-    entry: Any = kind if noun != "workload" else thing() if thing is kind else thing
+    entry: Any = thing if noun == "workload" else kind  # only workloads are kept as objects
+    if noun == "workload" and thing is kind:
+        entry = kind()
     if problem := _problem(noun, entry):
         raise UsageError(f"{source}: {noun} {kind.__name__}: {problem} (see `sunder docs extending`)")
     registry = KINDS[noun][1]
@@ -124,7 +125,7 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
     is_taken = known is not None and _origin(known) != _origin(entry)
     if is_taken and (not replaces or _origin(known)[0].startswith("sunder.")):
         raise UsageError(f"{source}: the {noun} {entry.name!r} exists already: choose another name")
-    if not isinstance(entry, Several):  # its name is that of its parts
+    if kind is not Several:  # its name is that of its parts
         registry[entry.name] = entry
     return entry.name
 
@@ -140,13 +141,11 @@ NEEDS = {
 
 def _problem(noun: str, thing: Any) -> str:
     """Returns what is wrong with a new extension. Returns "" if nothing is wrong."""
-    kind, base = thing if isinstance(thing, type) else type(thing), KINDS[noun][0]
+    kind, base = _class_of(thing), KINDS[noun][0]
     for each in NEEDS[noun]:
         if not hasattr(thing, each) or getattr(kind, each, thing) is getattr(base, each, None):
             return f"it has no {each}: give it one"
-    if not all(
-        map(NAME.fullmatch, str(thing.name).split(",") if isinstance(thing, Several) else [str(thing.name)])
-    ):
+    if not all(map(NAME.fullmatch, str(thing.name).split(",") if kind is Several else [str(thing.name)])):
         return f"its name is {thing.name!r}: use lower-case letters, digits, - and _"
     if noun == "workload" and thing.final_f not in thing.operations:
         return str(unknown("final_f", thing.final_f, thing.operations))
@@ -164,9 +163,13 @@ def _wrong_names(field: str, names: Collection[str], possible: Collection[str], 
     return next(wrong, "") if names else f"it has no {field}: {remedy}"
 
 
+def _class_of(thing: Any) -> type[Any]:
+    return cast("type[Any]", thing if isinstance(thing, type) else type(thing))
+
+
 def _origin(thing: Any) -> tuple[str, str]:
     """Returns the module and the name of the object's class, which stay the same if the class is loaded again."""
-    kind = cast("type[Any]", thing if isinstance(thing, type) else type(thing))
+    kind = _class_of(thing)
     return kind.__module__, kind.__qualname__
 
 

@@ -126,7 +126,7 @@ def needs_short_lived_keys(database: Database, workload: Workload) -> bool:
         return False
     return BACKUP in database.test.families or "lost_writes" in (
         *database.guarantees_by_checker(workload),
-        *(checker.name for checker in database.test.checkers),
+        *database.test.checker_names,
     )
 
 

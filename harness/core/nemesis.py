@@ -181,17 +181,15 @@ class Nemesis:
 
     def _note(self, name: str, fault: Action, evidence: Evidence) -> None:
         """Notes which faults are active now, and which heals must be repeated."""
-        match fault:
-            case EndCustom() if evidence.verified:
-                self.standing.pop(fault.family, None)
-            case EndCustom():
-                self._unfinished.repeat_later(EndCustom(_unhealed(evidence), fault.family))
-            case _ if not isinstance(fault, Disruption):
-                self.standing = {f: heal for f, heal in self.standing.items() if heal is not type(fault)}
-            case _ if evidence.verified and not faults.is_instant(fault):
+        if isinstance(fault, Disruption):
+            if evidence.verified and not faults.is_instant(fault):
                 self.standing[fault.family if isinstance(fault, Custom) else name] = fault.heal
-            case _:
-                pass
+        elif not isinstance(fault, EndCustom):
+            self.standing = {f: heal for f, heal in self.standing.items() if heal is not type(fault)}
+        elif evidence.verified:
+            self.standing.pop(fault.family, None)
+        else:
+            self._unfinished.repeat_later(EndCustom(_unhealed(evidence), fault.family))
         if isinstance(fault, Custom):  # a repeated heal must not end the new fault
             self._unfinished.forget(faults.undo(fault))
 

@@ -202,8 +202,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         config=dict(test.config),
         waived=dict(test.database.waived),
     )
-    chosen = [checker.name for checker in test.checkers]
-    return with_waivers(with_checkers(with_obligations(header), chosen), test.waive)
+    return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)
 
 
 def _find_support(cluster: Cluster, family: str) -> Support:

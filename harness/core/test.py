@@ -110,6 +110,10 @@ class Test:
         return tuple(dict.fromkeys([*chosen, *(self.script.families if self.script else ())]))
 
     @property
+    def checker_names(self) -> tuple[str, ...]:
+        return tuple(checker().name for checker in self.checkers)
+
+    @property
     def load(self) -> Options:
         """What the workload needs to know about this test."""
         replicas = self.database.replicas or self.world.nodes

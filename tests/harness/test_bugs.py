@@ -544,11 +544,11 @@ def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
 
-    def run_cells(queue: Queue, workers: int, **_: object) -> Iterator[CellResult]:
-        while cell := queue.take(()):
-            yield CellResult(cell[0], Answer(verdict=verdict, sentence=""))
+    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[JobResult]:
+        while job := queue.take(()):
+            yield JobResult(job[0], Answer(verdict=verdict, message=""))
 
-    found = named(nights.run(*[(LOST, TRACE)] * 3, run_cells=run_cells))
+    found = named(nights.run(*[(LOST, TRACE)] * 3, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
 
 

@@ -18,7 +18,7 @@ from sunder.harness.config import fault_schedule
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.databases.dynamo.inspector import Inspector
+from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.history.history import Operation
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.plan import swarm
@@ -144,7 +144,7 @@ def test_a_scheduled_fault_that_never_struck_makes_the_run_unknown(monkeypatch: 
         await inspector._world.sleep(20_000_000_000)
         return {"hints": [], "ranges": []}
 
-    monkeypatch.setattr(Inspector, "outstanding", for_long)
+    monkeypatch.setattr(DynamoInspector, "await_repairs", for_long)
     result = run(faults=HELD_UP, time="6s")
     assert result.verdict is Valid.UNKNOWN
     assert (
@@ -217,7 +217,7 @@ def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
         return {"hints": [], "ranges": []}
 
     if not waits:
-        monkeypatch.setattr(Inspector, "outstanding", at_once)
+        monkeypatch.setattr(DynamoInspector, "await_repairs", at_once)
     alone = {
         "nodes": 3,
         "options": {

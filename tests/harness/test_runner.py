@@ -34,7 +34,7 @@ from sunder.history.recorder import Recorder
 from sunder.history.text import parse
 from sunder.nemeses.fault import FAMILY_OF, Action, Disruption, Evidence
 from sunder.workloads import WORKLOADS
-from sunder.workloads.requests import ContextClient
+from sunder.workloads.requests import ContextInvoker
 
 SHORT = {"workload": "register", "time": "4s", "nemesis_interval": "1s", "rate": 50, "seed": 5}
 
@@ -189,7 +189,7 @@ def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:
 def test_an_exception_of_a_client_makes_the_run_a_harness_error(
     monkeypatch: pytest.MonkeyPatch, at_the_end: bool
 ) -> None:
-    class Broken(ContextClient):
+    class Broken(ContextInvoker):
         async def invoke(self, op: Op, recorder: Recorder) -> Op:
             if op.meta.get("final") if at_the_end else op.f == "put" and op.value > 150:
                 raise ValueError("a bug of the workload")

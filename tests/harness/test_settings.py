@@ -79,7 +79,7 @@ def test_an_invalid_duration_is_refused_with_an_example(text: Any) -> None:
     [
         ({"workload": "kart"}, "did you mean 'cart'"),
         ({"nemesis": "partition,kil"}, "did you mean 'kill'"),
-        ({"world": "simm"}, "choose one of sim, docker"),
+        ({"world": "simm"}, "did you mean 'sim'"),
         ({"preset": "strictt"}, "did you mean 'strict'"),
         ({"options": {"mode": "sibling"}}, "choose one of siblings"),
         ({"options": {"read_repair": "blockin"}}, "choose one of "),

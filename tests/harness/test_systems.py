@@ -637,7 +637,7 @@ def test_a_database_needs_only_its_name(name: str) -> None:
         ({"system": "etcd", "workload": "cart"}, "use --workload register or set or cas-register"),
         ({"system": "redis", "nemesis": "membership"}, "its class has no methods `leave` and `join`"),
         ({"system": "etdc"}, "did you mean 'etcd'"),
-        ({"compose": "compose.yaml"}, "--compose needs --world docker or vm"),
+        ({"compose": "compose.yaml"}, "add --world docker or vm, or leave --compose out"),
         ({"compose": "compose.yaml", "world": "docker"}, "they need a client: add --client FILE"),
     ],
 )

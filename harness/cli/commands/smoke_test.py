@@ -19,7 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.cluster.connection import UNCHANGED, DriverConnection
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.declaration import methods_of
 from sunder.harness.core.world import World
 from sunder.harness.report.wording import count

@@ -104,9 +104,9 @@ class Cluster:
 
         Raises NodeProblem if the cluster does not form, or if `set_up` fails.
         """
-        self._loop, self._has_begun = asyncio.get_running_loop(), True
+        self._has_begun = True
         watched = self.world.nodes if has_leader(self.client) else ()
-        self._watching = [self._loop.create_task(self._watch(name)) for name in watched]
+        self._watching = [asyncio.create_task(self._watch(name)) for name in watched]
         self.software = await self._find_software()
         await self.formation.begin()
 
@@ -248,7 +248,7 @@ class Cluster:
         try:
             async with aclosing(self.connection_to(lambda _: self.node(name))) as connection:
                 while True:
-                    waiting = self._loop.call_later(LATE_S, self._late.add, name)
+                    waiting = asyncio.get_running_loop().call_later(LATE_S, self._late.add, name)
                     try:
                         self._note(name, await connection.leader())
                     except (Definite, Indefinite) as problem:
@@ -332,6 +332,9 @@ class Cluster:
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Calls a user's function with this cluster and the arguments. Closes the clients that the function opened."""
         opened: list[Client] = []
+        self._loop = (
+            asyncio.get_running_loop()
+        )  # plain functions run in a thread, and send their work back to it
         before = _open.set(opened)
         try:
             return await self._run(function, self, *arguments)
@@ -356,7 +359,7 @@ class Cluster:
         function waits until this one has returned.
         """
         await self._changing.acquire()
-        changed = self._loop.create_task(self._change(function, *arguments))
+        changed = asyncio.create_task(self._change(function, *arguments))
         changed.add_done_callback(lambda _: self._changing.release())
         return await asyncio.shield(changed)
 

@@ -16,7 +16,6 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
 from sunder.harness.core.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION

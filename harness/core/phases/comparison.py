@@ -67,7 +67,7 @@ def _answer_of(read: Op) -> Any:
     """Returns what a final read has found, in a form that can be compared. Siblings come in any order."""
     if read.f == "txn":
         return read.value[0][2]
-    return sorted(read.value, key=str) if read.f == "get" and isinstance(read.value, list) else read.value
+    return sorted(read.value, key=str) if read.f == "get" else read.value
 
 
 @dataclass
@@ -99,7 +99,7 @@ class Comparison:
         self._began_ns = world.now_ns()
         self._recovered_ns: int | None = None
         self._guarantees = guarantees = session.database.guarantees_by_checker(session.workload)
-        judged = {*filter(guarantees.get, guarantees), *(checker.name for checker in session.test.checkers)}
+        judged = {*filter(guarantees.get, guarantees), *session.test.checker_names}
         self._judges_losses = "lost_writes" in judged and guarantees.get("lost_writes") != UNORDERED
         self._is_judged = self._judges_losses or "convergence" in judged
         self._keys = [_Key(part, key, CONFIRMATIONS if self._is_judged else 1) for part, key in keys]

@@ -5,7 +5,6 @@ from contextlib import aclosing
 from typing import Any, cast
 
 import msgspec
-from sunder.checkers.properties import Calls
 
 from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.core.cluster import sockets

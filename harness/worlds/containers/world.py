@@ -42,7 +42,11 @@ class ContainerWorld(RealWorld):
         return compose.read_project(file) if file else compose.Project()
 
     def name_nodes(self, database: Database) -> tuple[str, ...]:
-        return self.read_project(database).nodes or super().name_nodes(database)
+        return (
+            self.read_project(database).nodes
+            if self.find_compose_file(database)
+            else super().name_nodes(database)
+        )
 
     def uses_images(self, database: Database) -> bool:
         return bool(database.image) or not self.starts_programs(database)

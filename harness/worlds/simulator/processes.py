@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from sunder.harness.common.draws import Draws, moment
-from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.core.transport import Refused, Silence, Transport
 from sunder.harness.core.world import State
 from sunder.harness.worlds.processes import Signal, describe_signal
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
-from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
+from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime
 
 START_NS_MIN, START_NS_MAX = 20_000_000, 80_000_000
 """The minimum and maximum time from the launch of a process until its code starts."""
@@ -49,7 +49,7 @@ class SimProcess:
     build: Build
     runtime: Callable[[], SimRuntime]
     """Creates the runtime of a new process."""
-    connect: Callable[[], SimTransport]
+    connect: Callable[[], Transport]
     """Creates a connection to the process."""
     closed: bool = False
     delayed: int = 0
