@@ -35,7 +35,7 @@ class DataType(msgspec.Struct, frozen=True):
     checker: str
     operations: dict[str, Operation]
     """The operations, by the names that files use for them. Empty for a user's model, which defines its own operations."""
-    terms: dict[str, Any] = {}
+    parameters: dict[str, Any] = {}
     """Options for the checker. They are the same for every file."""
     key: Scalar = None
     """The key of all operations, if the file contains no keys."""

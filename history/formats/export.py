@@ -66,9 +66,9 @@ def edn(history: History, key: Any = None) -> Exported:
 def _registers(history: History, ops: list[Operation]) -> Exported:
     _only_registers(ops)
     given: Any = history.header.guarantees.get("linearizability")
-    terms = cast("dict[str, Any]", given) if isinstance(given, dict) else {}
-    anything = terms.get("nil_reads") == "anything"
-    initial = terms.get("initial")
+    parameters = cast("dict[str, Any]", given) if isinstance(given, dict) else {}
+    anything = parameters.get("nil_reads") == "anything"
+    initial = parameters.get("initial")
     own = cast("dict[str, Any]", initial) if isinstance(initial, dict) else None
 
     spelt = _spelling()
@@ -86,7 +86,7 @@ def _registers(history: History, ops: list[Operation]) -> Exported:
                 return value(None if o.f == "delete" else o.invoke.value)
 
     remarks: list[str] = []
-    if terms.get("failed_cas") == "observes":
+    if parameters.get("failed_cas") == "observes":
         remarks.append(
             "Jepsen's checkers ignore a failed cas; sunder takes it as proof that the register held a different value"
         )

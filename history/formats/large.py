@@ -146,9 +146,9 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
         if initial is not UNSET and table.lists:
             raise NoColumns("lists have no initial value")  # the ordinary reader explains this
         if (reads & (steps.value == NOTHING)).any():
-            terms = foreign.history.header.guarantees
-            rest = {name: value for name, value in terms["transactions"].items() if name != "preloaded"}
-            terms["transactions"] = rest or True  # the read of nil shows that registers began empty
+            parameters = foreign.history.header.guarantees
+            rest = {name: value for name, value in parameters["transactions"].items() if name != "preloaded"}
+            parameters["transactions"] = rest or True  # the read of nil shows that registers began empty
         elif initial is UNSET and not (table.lists and (steps.value[reads] == 0).any()):
             value = steps.value
             if table.lists:

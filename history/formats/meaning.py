@@ -176,7 +176,7 @@ def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataT
                 more["version"] = more["versions"][judged]
         # A revision may count the writes to all keys, so a read may return a revision that no write of its key has.
         versions = "exact" if judged.lower().endswith("version") else "rising"
-        chosen = msgspec.structs.replace(chosen, terms={**chosen.terms, "versions": versions})
+        chosen = msgspec.structs.replace(chosen, parameters={**chosen.parameters, "versions": versions})
     dropped.update(map(field, names))
     return chosen
 
@@ -190,10 +190,10 @@ def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     weaker = {"counter": "eventual", "bank": "ordered-sequential"}
     if chosen.checker == "bank" and not any(events.f[row] == "transfer" for row in events.clients()):
         weaker["bank"] = "eventual"
-    if chosen.checker not in weaker or "consistency" not in chosen.terms:
+    if chosen.checker not in weaker or "consistency" not in chosen.parameters:
         return chosen
-    terms = {**chosen.terms, "consistency": weaker[chosen.checker]}
-    return msgspec.structs.replace(chosen, terms=terms)
+    parameters = {**chosen.parameters, "consistency": weaker[chosen.checker]}
+    return msgspec.structs.replace(chosen, parameters=parameters)
 
 
 def add_guarantee(
@@ -227,12 +227,12 @@ def add_guarantee(
         )
 
     def read_with_initial(initial: Any, doubt: str = "") -> Reading:
-        terms, tail = _terms(chosen, format, ops, initial)
+        parameters, tail = _choose_parameters(chosen, format, ops, initial)
         asked = {op.f for op in ops}
         watched = "watch" in asked and bool(asked & {"put", "cas"})
         unjudged = "watch" in asked and not watched
         # Watches also test the writes, so the history need not contain reads.
-        header = _header(format, chosen, {**terms, "unread": "valid"} if watched else terms)
+        header = _header(format, chosen, {**parameters, "unread": "valid"} if watched else parameters)
         if watched:
             header.guarantees["watch"] = True
         return Reading(
@@ -268,7 +268,7 @@ def add_guarantee(
     if registers:
         found = initial_values.find_in_registers(ops, _empty(ops))
     else:
-        found = initial_values.find_in_counters(ops, final=chosen.terms.get("reads") == "final")
+        found = initial_values.find_in_counters(ops, final=chosen.parameters.get("reads") == "final")
     reading = read_with_initial(found.shown, found.doubt)
     if found.possible is UNSET:
         return reading
@@ -490,35 +490,37 @@ def _rest(more: dict[str, Any]) -> tuple[str | None, str | None, dict[str, Any]]
     )
 
 
-def _terms(model: DataType, format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
+def _choose_parameters(
+    model: DataType, format: Format, ops: list[Op], initial: Any
+) -> tuple[dict[str, Any], str]:
     """Returns the guarantee to judge, and its description for the user."""
     if model.checker == "linearizability" and model.operations:
-        return _register_terms(model, format, ops, initial)
+        return _register_parameters(model, format, ops, initial)
     if model.checker == "transactions":
-        return _transaction_terms(format, ops, initial)
+        return _transaction_parameters(format, ops, initial)
     if model.checker == "set_full" and initial is not UNSET:
         if initial is not None:
             raise Malformed(
                 "--initial cannot name the elements of sets; add them to the history, and use --initial nil"
             )
-        return {**model.terms, "preloaded": False}, ", initially empty"
+        return {**model.parameters, "preloaded": False}, ", initially empty"
     if model.checker == "counter":
         initial = 0 if initial is UNSET else initial
         values = cast("dict[str, Any]", initial).values() if isinstance(initial, dict) else [initial]
         if any(type(value) is not int for value in values):
             raise Malformed(f"{model.called} begins with a whole number; correct --initial")
-        return {**model.terms, "initial": initial}, f", {_initially(initial)}"
+        return {**model.parameters, "initial": initial}, f", {_initially(initial)}"
     if model.checker == "queue" and isinstance(initial, list):
         number = len(cast("list[Any]", initial))
         tail = f", with {number or 'no'} earlier message{'s' * (number != 1)}"
-        return {**model.terms, "initial": initial}, tail
+        return {**model.parameters, "initial": initial}, tail
     if initial is not UNSET:
         raise Malformed(f"{model.called} has no initial value; remove --initial")
-    return model.terms, ""
+    return model.parameters, ""
 
 
-def _transaction_terms(format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
-    terms: dict[str, Any] = {} if format.timed else {"level": UNTIMED, "timed": False}
+def _transaction_parameters(format: Format, ops: list[Op], initial: Any) -> tuple[dict[str, Any], str]:
+    parameters: dict[str, Any] = {} if format.timed else {"level": UNTIMED, "timed": False}
     lists = {f for op in ops if op.f == "txn" for f, _, _ in op.value or ()} == {"r", "append"}
     reads = [
         step[2] for op in ops if op.type == "ok" and op.f == "txn" for step in op.value if step[0] == "r"
@@ -530,16 +532,16 @@ def _transaction_terms(format: Format, ops: list[Op], initial: Any) -> tuple[dic
             raise Malformed(
                 "--initial cannot name the elements of lists; add them to the history as appends, and use --initial nil"
             )
-        return {**terms, "initial": initial}, f", {_initially(initial)}"
+        return {**parameters, "initial": initial}, f", {_initially(initial)}"
     # In Jepsen's formats, either all registers begin empty, or none does. So if no read returned nil, registers may
     # have had values before the test. But in the formats of `sessions.py`, all registers begin with 0, and reads of 0
     # have become reads of nil.
     if (format.timed or format.syntax is not None) and all(value is not None for value in reads):
-        terms["preloaded"] = True
-    return terms, ""
+        parameters["preloaded"] = True
+    return parameters, ""
 
 
-def _register_terms(
+def _register_parameters(
     model: DataType, format: Format, ops: list[Op], initial: Any
 ) -> tuple[dict[str, Any], str]:
     if initial is not UNSET:
@@ -548,17 +550,17 @@ def _register_terms(
         first = format.initial
     else:
         first = _empty(ops)
-    terms: dict[str, Any] = {**model.terms, "initial": first}
+    parameters: dict[str, Any] = {**model.parameters, "initial": first}
     remarks = [_initially(first)]
     if format.nil_reads == "anything":
-        terms["nil_reads"] = format.nil_reads
+        parameters["nil_reads"] = format.nil_reads
         if any(map(_reads_nil, ops)):
             remarks.append("reads of nil are ignored")
     if format.failed_cas == "observes":
-        terms["failed_cas"] = format.failed_cas
+        parameters["failed_cas"] = format.failed_cas
         if any(op.type == "fail" and op.f == "cas" for op in ops):
             remarks.append("a failed cas proves that the register held a different value")
-    return terms, f", {'; '.join(remarks)}"
+    return parameters, f", {'; '.join(remarks)}"
 
 
 def _reads_nil(op: Op) -> bool:

@@ -34,8 +34,8 @@ def again(history: History) -> tuple[str, Valid]:
 
 @given(register_model_histories())
 def test_an_exported_register_gets_the_same_verdict(history: History) -> None:
-    terms = {**history.header.guarantees["linearizability"], "failed_cas": "nothing"}
-    history = History(Header(guarantees={"linearizability": terms}), history.events)
+    parameters = {**history.header.guarantees["linearizability"], "failed_cas": "nothing"}
+    history = History(Header(guarantees={"linearizability": parameters}), history.events)
     assume(not any(o.f == "append" for o in history.client) and history.client)
     # Leave out histories without a successful write, because the export may add one, which could change the verdict.
     assume(any(o.type == "ok" and o.f != "get" for o in history.client))
@@ -147,9 +147,9 @@ def test_an_unknown_key_is_reported_with_the_known_ones() -> None:
 
 
 def test_lost_information_is_reported() -> None:
-    terms: dict[str, Any] = {"initial": 0, "failed_cas": "observes"}
+    parameters: dict[str, Any] = {"initial": 0, "failed_cas": "observes"}
     history = parse(
-        "0 invoke cas [0,1] key=x\n0 fail cas [0,1] key=x", Header(guarantees={"linearizability": terms})
+        "0 invoke cas [0,1] key=x\n0 fail cas [0,1] key=x", Header(guarantees={"linearizability": parameters})
     )
     first, second = export.edn(history).remarks
     assert "ignore a failed cas" in first
