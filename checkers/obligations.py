@@ -47,12 +47,16 @@ class Obligation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
-    """The verdict on one history. `checks` has the verdict of each checker, the most important first."""
+    """The verdict on one history."""
 
     verdict: Valid
+    """The result in one word. Compare it with a string, such as `result.verdict == "valid"`."""
     message: str
-    checks: tuple[Verdict, ...]
-    obligations: tuple[Obligation, ...]
+    """The result in one sentence."""
+    checks: tuple[Verdict, ...] = ()
+    """The verdict of each checker, the most important first."""
+    obligations: tuple[Obligation, ...] = ()
+    """All that the run had to prove, and whether each one is met, broken, open or waived."""
 
 
 KINDS = {

@@ -104,6 +104,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     world: str = "sim"
     simulated: bool | None = None
     """Whether the nodes ran in simulated time. Then all times are exact, and clocks differ only by faults."""
+    restarts_nodes: bool = False
+    """Whether the world starts killed nodes again by itself, as Kubernetes does."""
     system: str = BUILT_IN
     has_quorums: bool | None = None
     """Whether each key has its own replicas, and each final read has asked all of them."""

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from sunder.harness.core.properties import sometimes as sometimes
     from sunder.harness.core.test import Test as Test
     from sunder.harness.core.world import World as World
+    from sunder.harness.judging.result import Result as Result
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh
     from sunder.harness.worlds.kubernetes.world import Kubernetes as Kubernetes
@@ -60,7 +61,7 @@ if TYPE_CHECKING:
     from sunder.history.generator import Generator as Generator
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op
-    from sunder.result import Result as Result
+    from sunder.nemeses.schedule import Schedule
     from sunder.workloads.connection import Definite as Definite
     from sunder.workloads.connection import Indefinite as Indefinite
     from sunder.workloads.connection import Siblings as Siblings
@@ -94,6 +95,7 @@ PUBLIC = {
     "harness.core.properties": ("always", "sometimes"),
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),
+    "harness.judging.result": ("Result",),
     "harness.worlds.containers.world": ("Docker",),
     "harness.worlds.hosts.world": ("Ssh",),
     "harness.worlds.kubernetes.world": ("Kubernetes",),
@@ -103,29 +105,42 @@ PUBLIC = {
     "history.generator": ("Generator",),
     "history.history": ("History",),
     "history.op": ("Op",),
-    "result": ("Result",),
     "workloads.connection": ("Definite", "Indefinite", "Siblings"),
     "workloads.workload": ("Workload",),
 }
 """The public names of each module."""
 
 
-def run(test: Test | None = None, /, **options: Any) -> Result:
-    """Runs a test and judges it. Writes no files.
+def run(
+    test: Test | None = None, /, *, runs: str | Path | None = None, again: bool = False, **options: Any
+) -> Result:
+    """Runs a test and judges it.
+
+    With `runs`, writes the same run folder and report as `sunder run` into this directory, and `Result.folder` names it.
+    Otherwise, writes no files. With `again`, repeats a failed run in a second process to check that its seed gives the same
+    history, as the command does in a deterministic world. That process knows your own classes only from plugin files.
 
     Instead of a `sunder.Test`, you can pass the options of `sunder run`, with underscores instead of hyphens: `time="10s"`,
     `nemesis="partition,kill"`, `world="docker"`, `options={"n": 5}`. There, your own classes may stand for their names,
     as in `client=MyClient`.
     """
-    return _result().run(test, options)
+    return _load_api().run(test, options, runs=runs, again=again)
 
 
-def replay(source: str | Path | Mapping[str, Any], **options: Any) -> Result:
-    """Repeats a saved run. `options` override the options of the run.
+def replay(
+    source: str | Path | Result | Schedule | Mapping[str, Any],
+    *,
+    times: int = 1,
+    runs: str | Path | None = None,
+    **options: Any,
+) -> Result:
+    """Repeats a run as `sunder replay` does. `Result.reproduced` says whether one of `times` attempts showed its failure.
 
-    `source` is the folder of the run, a file that `sunder capsule` wrote, or a schedule (a file, or its JSON as a dict).
+    `source` is the result or the folder of a run, a file that `sunder capsule` wrote, or a schedule (`Result.schedule`, a
+    file, or its JSON as a dict). `options` override the options of the run, such as `world="docker"`. With `runs`, each
+    attempt gets a run folder in this directory.
     """
-    return _result().replay(source, options)
+    return _load_api().replay(source, options, times=times, runs=runs)
 
 
 def check(
@@ -151,11 +166,11 @@ def check(
     mean, such as `{"read-all": "read", "init": "ignore"}`.
     `checkers` names the checkers to run instead of the default ones.
     """
-    return _result().check(history, model, isolation, initial, nil_reads, operations, checkers)
+    return _load_api().check(history, model, isolation, initial, nil_reads, operations, checkers)
 
 
-def _result() -> Any:
-    return import_module("sunder.result")
+def _load_api() -> Any:
+    return import_module("sunder.api")
 
 
 def __getattr__(name: str) -> Any:

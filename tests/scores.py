@@ -21,7 +21,7 @@ from sunder.harness.campaign.pool import default_workers, run_jobs
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import Mutant, top
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.report import wording
+from sunder.harness.results import wording
 
 SEEDS_MAX = 50
 
@@ -42,7 +42,7 @@ def score(mutant: Mutant, seeds: int = SEEDS_MAX) -> Score:
     jobs = [Job(resolve({**asked, "seed": seed})) for seed in range(1, seeds + 1)]
     with closing(run_jobs(jobs, 1)) as results:
         for runs, result in enumerate(results, 1):
-            seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.answer.fingerprints))
+            seen_by = tuple(dict.fromkeys(f.split("/")[0] for f in result.result.fingerprints))
             if result.verdict is Valid.INVALID and set(seen_by) & set(mutant.seen_by):
                 return Score(mutant=mutant.name, runs=runs, seen_by=seen_by)
     return Score(mutant=mutant.name, runs=seeds)

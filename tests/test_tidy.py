@@ -14,7 +14,7 @@ from sunder.checkers.registry import CHECKERS, MODULES
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.registry import DATABASES, WORLDS
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.nemeses.fault import FAMILIES
 from sunder.workloads import WORKLOADS
@@ -210,3 +210,24 @@ def test_files_have_different_names() -> None:
 def test_changelog_and_package_have_the_same_version() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert f"## {version}" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_no_code_asks_a_world_for_its_name() -> None:
+    """What a world can do is a trait of its class, so that the world of a plugin can have it too."""
+
+    def names_world(node: ast.expr) -> bool:
+        parts = node.elts if isinstance(node, ast.Tuple | ast.List | ast.Set) else [node]
+        return any(isinstance(part, ast.Constant) and part.value in WORLDS for part in parts)
+
+    found = [
+        f"{file.relative_to(ROOT)}: {ast.unparse(node)}"
+        for room in ROOMS
+        for file in sorted((ROOT / room).rglob("*.py"))
+        if not file.is_relative_to(ROOT / "harness" / "config")
+        for node in ast.walk(ast.parse(file.read_text()))
+        if (isinstance(node, ast.Compare) and any(map(names_world, (node.left, *node.comparators))))
+        or (isinstance(node, ast.MatchValue) and names_world(node.value))
+    ]
+    assert found == [
+        "history/op.py: self.world == 'sim'"
+    ]  # the default for a header that was written by hand

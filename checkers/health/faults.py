@@ -483,7 +483,7 @@ def _clocks_move(history: History, position: int) -> bool:
 
 def _restarts_nodes(history: History) -> bool:
     """Whether killed nodes start without a heal: Kubernetes starts them, and so do membership changes."""
-    return history.header.world == "kubernetes" or "membership" in history.header.families
+    return history.header.restarts_nodes or "membership" in history.header.families
 
 
 def _may_start(op: Operation, node: str) -> bool:

@@ -20,15 +20,15 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.campaign import versions
-from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.pool import Worker
-from sunder.harness.campaign.worker import Answer, Request
+from sunder.harness.campaign.worker import Request
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
-from sunder.harness.report import environment
-from sunder.harness.report.environment import Build
-from sunder.harness.report.recording import correct_reports, create_folder
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.results import environment
+from sunder.harness.results.environment import Build
+from sunder.harness.results.recording import correct_reports, create_folder
 
 FOLDER_BYTES_MAX = 64 << 20
 """The maximum size of a packed run folder. A larger folder is not sent back. Instead, the result says how to get it."""
@@ -43,13 +43,13 @@ IDLE_SECONDS = 60.0
 """How long a worker process may be idle before it ends."""
 
 
-def pack(content: Sequence[Request] | Sequence[Answer]) -> bytes:
+def pack(content: Sequence[Request] | Sequence[FinishedJob]) -> bytes:
     # The jobs of a batch have nearly equal settings, which compress well.
     return zlib.compress(msgspec.msgpack.encode(content), 1)
 
 
-def unpack(packed: bytes) -> list[Answer]:
-    return msgspec.msgpack.decode(zlib.decompress(packed), type=list[Answer])
+def unpack(packed: bytes) -> list[FinishedJob]:
+    return msgspec.msgpack.decode(zlib.decompress(packed), type=list[FinishedJob])
 
 
 def pack_folders(folders: Mapping[str, str]) -> bytes:
@@ -94,7 +94,7 @@ def run(build: Build, execute: str, packed: bytes, seconds: float, code: bytes =
     return pack(list(_answers(requests, execute, seconds, code)))
 
 
-def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[Answer]:
+def _answers(requests: Sequence[Request], execute: str, seconds: float, code: bytes) -> Iterator[FinishedJob]:
     with _worker(execute, requests[0].settings.mutant, code) as worker, scratch.folder("jobs") as runs:
         # Measure the time only after unpacking the code. Otherwise, a slow machine would never start a request.
         end = time.monotonic() + seconds
@@ -103,7 +103,7 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
                 return
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
             answer = worker.run(here)
-            worker.shrink(request.settings, answer)
+            worker.shrink(request.settings, answer.result)
             yield pack_folder(answer)
 
 
@@ -141,11 +141,10 @@ def _end(worker: Worker) -> None:
     worker.close()
 
 
-def pack_folder(answer: Answer) -> Answer:
+def pack_folder(answer: FinishedJob) -> FinishedJob:
     """Packs the run folder of an answer into an archive, and deletes the folder."""
-    if answer.folder is None:
+    if (folder := answer.result.folder) is None:
         return answer
-    folder = Path(answer.folder)
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
         for file in sorted(folder.rglob("*")):
@@ -156,21 +155,22 @@ def pack_folder(answer: Answer) -> Answer:
             f"The run folder was not copied to this machine: its archive has {size / 2**20:.1f} MiB, and the limit is"
             f" {FOLDER_BYTES_MAX >> 20} MiB. To get the folder, run the seed again on this machine."
         )
-        return msgspec.structs.replace(answer, folder=None, error=answer.error or why)
+        return answer.change_result(path=None, error=answer.result.error or why)
     return msgspec.structs.replace(answer, archive=content.getvalue())
 
 
-def unpack_folder(answer: Answer, job: Job, runs: str) -> Answer:
+def unpack_folder(answer: FinishedJob, job: Job, runs: str) -> FinishedJob:
     """Unpacks the run folder of an answer into the directory `runs`. If that fails, the answer says why."""
-    if not answer.archive or answer.folder is None:
+    if not answer.archive or answer.result.path is None:
         return answer
+    unpacked = msgspec.structs.replace(answer, archive=b"")
     try:
         at = datetime.now(UTC)
         folder = create_folder(Path(runs), job.settings.title, job.settings.seed or 0, at, latest=False)
         with zipfile.ZipFile(io.BytesIO(answer.archive)) as archive:
             archive.extractall(folder)
-        correct_reports(folder, answer.folder)
+        correct_reports(folder, answer.result.path)
     except (OSError, UsageError) as problem:
         why = f"The run folder could not be written: {problem}"
-        return msgspec.structs.replace(answer, folder=None, archive=b"", error=answer.error or why)
-    return msgspec.structs.replace(answer, folder=str(folder), archive=b"")
+        return unpacked.change_result(path=None, error=answer.result.error or why)
+    return unpacked.change_result(path=str(folder))

@@ -25,16 +25,18 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, pool, small_runs
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.dask import ClusterLost
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import NotWritten, Outcomes, not_written, run_name
 from sunder.harness.campaign.progress import Tally
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import RunJobs
-from sunder.harness.campaign.worker import Answer, may_shrink
+from sunder.harness.campaign.worker import may_shrink
 from sunder.harness.common.errors import UsageError
-from sunder.harness.report.environment import revision
-from sunder.harness.report.recording import point_latest
+from sunder.harness.config.registry import find_world
+from sunder.harness.judging.result import Result
+from sunder.harness.results.environment import revision
+from sunder.harness.results.recording import point_latest
 
 DATABASE = "campaign.sqlite"
 LOCK = ".lock"
@@ -69,7 +71,7 @@ class Campaign:
         self.streaks = causes.Streaks()
         self.broken_off = ""
         """Why the night stopped early, and what to do. Empty if the night did not stop early."""
-        self.unsaved: JobResult | None = None
+        self.unsaved: FinishedJob | None = None
         """The result that did not fit on the disk, if there is one."""
         try:
             plan.folder.mkdir(parents=True, exist_ok=True)
@@ -101,13 +103,13 @@ class Campaign:
         """The time of the night's first failure, on the monotonic clock."""
         if self.untested != self.outcomes.find_untested_systems(self.night):
             self.outcomes.set_untested(self.night, self.untested)
-        self.unshrunk = list[tuple[Job, Answer]]()
+        self.unshrunk = list[tuple[Job, Result]]()
         """The failures that the interrupted command has not shrunk yet."""
         for row in self.outcomes.rows(self.night):
             # The stored path may come from a stranger, so use only its last parts.
             folder = plan.folder / run_name(row.folder or "")
             if row.job in jobs and row.folder and small_runs.is_unshrunk(folder):
-                found = Answer(verdict=row.verdict, message=row.message, folder=str(folder), again=row.again)
+                found = Result(verdict=row.verdict, message=row.message, path=str(folder), again=row.again)
                 self.unshrunk.append((jobs[row.job], found))
         for key in self.outcomes.list_done_jobs(self.night):
             jobs.pop(key, None)
@@ -118,7 +120,7 @@ class Campaign:
             total=self.total, counts=self.outcomes.counts(self.night, final=True), now=time.monotonic()
         )
 
-    def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[JobResult]:
+    def results(self, look: Callable[[str], None] = lambda progress: None) -> Iterator[FinishedJob]:
         """Runs the remaining jobs.
 
         Stores each result before yielding it. Calls `look` with the progress every second. Stops if a result cannot be
@@ -145,14 +147,14 @@ class Campaign:
                     unshrunk=self.unshrunk,
                 )
             ) as running:
-                for result in map(self._without_folder, running):
+                for done in map(self._without_folder, running):
                     try:
-                        self._keep(result)
+                        self._keep(done)
                     except NotWritten as problem:
-                        self.broken_off, self.unsaved = str(problem), result
-                        yield result
+                        self.broken_off, self.unsaved = str(problem), done
+                        yield done
                         return
-                    yield result
+                    yield done
         except ClusterLost as problem:
             self.broken_off = str(problem)
 
@@ -168,42 +170,46 @@ class Campaign:
         """Returns whether the budget is spent, so that everything must end."""
         return time.monotonic() >= self.end
 
-    def _without_folder(self, result: JobResult) -> JobResult:
+    def _without_folder(self, done: FinishedJob) -> FinishedJob:
         """Deletes the run folder of a failure if there are enough examples of it, because the seed can repeat the run."""
-        answer = result.answer
-        if answer.folder is None or result.job.settings.world != "sim" or answer.verdict is not Valid.INVALID:
-            return result
-        self.folders[answer.fingerprints] += 1
-        if self.folders[answer.fingerprints] <= FOLDERS_MAX:
-            return result
-        shutil.rmtree(answer.folder, ignore_errors=True)
-        return msgspec.structs.replace(result, answer=msgspec.structs.replace(answer, folder=None))
+        result = done.result
+        if (
+            result.folder is None
+            or not find_world(done.job.settings.world).simulated
+            or result.verdict is not Valid.INVALID
+        ):
+            return done
+        self.folders[result.fingerprints] += 1
+        if self.folders[result.fingerprints] <= FOLDERS_MAX:
+            return done
+        shutil.rmtree(result.folder, ignore_errors=True)
+        return done.change_result(path=None)
 
-    def _keep(self, result: JobResult) -> None:
+    def _keep(self, done: FinishedJob) -> None:
         """Stores a result. If this machine cannot run the result's system, drops the remaining jobs of that system."""
-        s, answer = result.job.settings, result.answer
+        s, result = done.job.settings, done.result
         # In a cluster, a single machine may lack the image or engine, while the others can still run these jobs.
-        permanent = self.run_jobs is pool.run_jobs and causes.is_permanent(answer)
-        stops = self.streaks.stops((s.system, s.world), causes.cause(answer)) or permanent
+        permanent = self.run_jobs is pool.run_jobs and causes.is_permanent(result)
+        stops = self.streaks.stops((s.system, s.world), causes.cause(result)) or permanent
         if stops:
-            self.untested[s.system] = causes.reason(answer.message)
+            self.untested[s.system] = causes.reason(result.message)
             dropped = self.queue.drop(s.system, s.world)
             self.left -= dropped
             self.tally.total -= dropped
         try:
-            self.outcomes.record(self.night, result)
+            self.outcomes.record(self.night, done)
             if stops:
                 self.outcomes.set_untested(self.night, self.untested)
         except sqlite3.OperationalError as problem:
             raise not_written(self.outcomes.path, problem) from None
         self.left -= 1
-        if may_shrink(s, answer):
+        if may_shrink(s, result):
             self.failed_at = min(self.failed_at, time.monotonic())
-        self.tally.add(result.verdict, result.job.settings.mutant)
-        if result.verdict is Valid.INVALID and result.job.settings.mutant is None and result.answer.folder:
+        self.tally.add(result.verdict, done.job.settings.mutant)
+        if result.verdict is Valid.INVALID and done.job.settings.mutant is None and result.folder:
             # Make the link `latest` point to the last failure that was not caused by a planted bug.
             with contextlib.suppress(OSError):
-                point_latest(self.plan.folder, Path(result.answer.folder))
+                point_latest(self.plan.folder, result.folder)
 
     def finish(self) -> bool:
         """Marks the night as finished if no job is left to run, or if its time is over.

@@ -206,7 +206,6 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
         raise UsageError(
             f"{source} has {sum(counts)} configurations: at most {CONFIGURATIONS_MAX} can be run"
         )
-    from sunder.harness.reproduce import regression
 
     jobs = 0
     for part, axis, count in zip(parts, axes, counts, strict=True):
@@ -219,10 +218,10 @@ def _parts(file: File, content: Mapping[str, Any], source: str, own: Mapping[str
         missing: dict[str, str] = {}
         defaults = _merge_settings([file.defaults, part.defaults], source)
         configurations = [*dict.fromkeys(_configurations(axis, defaults, source, own, missing))]
-        in_containers = any(c.world == "docker" for c in configurations)
-        if part.optional and in_containers and (reason := regression.unavailable("docker")):
-            missing["containers"] = reason
-            configurations = [c for c in configurations if c.world != "docker"]
+        for world in dict.fromkeys(c.world for c in configurations if part.optional):
+            if reason := find_world(world).why_unavailable():
+                missing[find_world(world).where.partition(" ")[2]] = reason
+                configurations = [c for c in configurations if c.world != world]
         yield Part(configurations=tuple(configurations), seeds=seeds, optional=part.optional, missing=missing)
 
 
@@ -255,7 +254,7 @@ def _configurations(
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:
             job = configuration.completed(configuration.read(chosen, source))
-            system, world = job.get("system", BUILT_IN), job.get("world", "sim")
+            system, world = job.get("system", BUILT_IN), job.get("world", Settings().world)
             here = {k: v for k, v in own.items() if k == "options" or _concerns(k, system, world)}
             known = _known_options(system, world) if "options" in own else ()
             here["options"] = {name: v for name, v in own.get("options", {}).items() if name in known}

@@ -17,16 +17,18 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import batch, pool, versions
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue, lane_of
 from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, Slot
 from sunder.harness.campaign.versions import Repeats
-from sunder.harness.campaign.worker import Answer, Request
+from sunder.harness.campaign.worker import Request
 from sunder.harness.common.errors import UsageError
-from sunder.harness.report import environment
-from sunder.harness.report.environment import Build
+from sunder.harness.config.registry import find_world
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.results import environment
+from sunder.harness.results.environment import Build
 
 BATCH_SECONDS = 1.0
 """The duration of a batch. Shorter batches cost too much to send, and longer ones delay the results."""
@@ -85,7 +87,7 @@ def connect_machines(address: str | None, tell: Callable[[str], None]) -> Genera
             f"no Dask scheduler answers at {address} ({_first_line(problem)}): start one with `dask scheduler`"
         ) from None
 
-    def run_jobs(queue: Queue, workers: int | None, **options: Any) -> Generator[JobResult]:
+    def run_jobs(queue: Queue, workers: int | None, **options: Any) -> Generator[FinishedJob]:
         """Runs jobs on all threads of the cluster. Ignores `workers`."""
         yield from Cluster(queue=queue, client=client, address=address, tell=tell, **options).results()
 
@@ -168,7 +170,7 @@ class Cluster(Scheduler):
         self.code = batch.pack_folders(self.variables) if self.variables else b""
         self.remedy = f"start some with `dask worker {self.address}`"
 
-    def look(self) -> Iterator[JobResult]:
+    def look(self) -> Iterator[FinishedJob]:
         """Updates the list of workers. Jobs of lost workers run again elsewhere.
 
         Raises ClusterLost if there was no usable worker for too long.
@@ -200,7 +202,7 @@ class Cluster(Scheduler):
     def batch_from(self, job: Job, attempt: int) -> Sequence[tuple[Job, int]]:
         s = job.settings
         # A retried job gets its own batch, because it may crash the worker again.
-        if attempt > 1 or s.world != "sim" or s.mutant not in self.job_seconds:
+        if attempt > 1 or not find_world(s.world).simulated or s.mutant not in self.job_seconds:
             return ((job, attempt),)
         count = min(JOBS_MAX, int(self.seconds / self.job_seconds[s.mutant]))
         return ((job, 1), *((more, 1) for more in self.queue.more(lane_of(job), count - 1)))
@@ -221,29 +223,29 @@ class Cluster(Scheduler):
         # Do not wait for the reply in a thread: a lost worker never replies, so the thread would never end.
         return asyncio.run_coroutine_threadsafe(reply(), self.client.loop.asyncio_loop)
 
-    def receive(self, slot: Slot, future: Future[bytes | str]) -> Iterator[JobResult]:
+    def receive(self, slot: Slot, future: Future[bytes | str]) -> Iterator[FinishedJob]:
         """Yields the results of a finished batch. Raises ClusterLost if the cluster cannot be used."""
         try:
             reply = future.result()
         except (Exception, CancelledError) as problem:
             yield from self.give_up_batch(slot, problem)
             return
-        answers: list[Answer] = []
+        answers: list[FinishedJob] = []
         if isinstance(reply, str):
             # Give this worker no more jobs, because another version of sunder could give other results.
             self.refuse(slot.worker, f"runs {reply}, but this campaign runs {environment.build()}")
         else:
             answers = batch.unpack(reply)
         for place, answer in enumerate(answers):
-            before = self.job_seconds.get(slot.mutant, answer.seconds)
-            self.job_seconds[slot.mutant] = max(1e-3, before + (answer.seconds - before) * WEIGHT)
-            if self.streaks.stops(slot.worker, cause := causes.cause(answer)):
+            before = self.job_seconds.get(slot.mutant, answer.result.seconds)
+            self.job_seconds[slot.mutant] = max(1e-3, before + (answer.result.seconds - before) * WEIGHT)
+            if self.streaks.stops(slot.worker, cause := causes.cause(answer.result)):
                 self.refuse(slot.worker, f"failed {causes.STREAK} jobs in a row (cause: {cause})")
             answers[place] = batch.unpack_folder(answer, slot.jobs[place][0], self.runs or "runs")
         yield from self.accept(slot, answers)
         self.free = [slot for slot in self.free if slot.worker in self.workers]
 
-    def give_up_batch(self, slot: Slot, problem: BaseException) -> Iterator[JobResult]:
+    def give_up_batch(self, slot: Slot, problem: BaseException) -> Iterator[FinishedJob]:
         """Gives no more jobs to the worker of a failed batch, and queues the batch's jobs again. Raises ClusterLost if
         the cluster cannot be used.
         """
@@ -265,11 +267,11 @@ class Cluster(Scheduler):
         self.free = [slot for slot in self.free if slot.worker != address]
         self.tell(self.refused[address])
 
-    def lose(self, slot: Slot) -> Iterator[JobResult]:
+    def lose(self, slot: Slot) -> Iterator[FinishedJob]:
         """Puts the jobs of a lost worker back into the queue."""
         for job, attempt in slot.jobs:
             if attempt < max(self.attempts_max, LOSSES_MAX):
                 self.queue.retry(job, attempt + 1)
             else:
                 message = f"The job ran {attempt} times, and the last time its Dask worker was lost."
-                yield JobResult(job, Answer(verdict=Valid.HARNESS_ERROR, message=message), attempt)
+                yield FinishedJob(job, Result(verdict=Valid.HARNESS_ERROR, message=message), attempt)

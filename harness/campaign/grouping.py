@@ -19,7 +19,9 @@ from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Finding, Night, Outcomes
 from sunder.harness.campaign.tracing import Shape, Tracer
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, repeats
-from sunder.harness.report import results
+from sunder.harness.judging import failure_names
+from sunder.harness.judging.result import order_checks
+from sunder.harness.results import run_folder
 
 
 def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Search()) -> None:  # noqa: B008  it is immutable
@@ -102,7 +104,9 @@ def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
     members = [each for each in findings if each.fingerprint == fingerprint]
     # A job's result describes only its worst failure, which may come from another checker. So prefer a result that
     # names this checker.
-    checkers = ("logs", "crashes") if results.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
+    checkers = (
+        ("logs", "crashes") if failure_names.is_alarm(fingerprint) else (fingerprint.partition("/")[0],)
+    )
     checker = tuple(f"invalid: {name}: " for name in checkers)
     example = next((each for each in members if each.message.startswith(checker)), members[0])
     return Bug(id=fingerprint, message=causes.reason(example.message), failure=fingerprint)
@@ -110,13 +114,13 @@ def _from_finding(fingerprint: str, findings: Sequence[Finding]) -> Bug:
 
 def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None = None) -> Bug:
     """Describes a bug by its worst failure, and by the smallest run that shows this failure."""
-    worst = min(shapes, key=lambda shape: (results.severity(shape.worst), shape.events))
-    saved = results.read_run(worst.run)
-    found = saved.results
+    worst = min(shapes, key=lambda shape: (failure_names.severity(shape.worst), shape.events))
+    saved = run_folder.read_run(worst.run)
+    found = saved.result
     assert found is not None
     sentences = {
-        results.fingerprint(saved.settings.system, *results.signature(v.checker, a)): a.message
-        for v in reversed(found.ordered)
+        failure_names.fingerprint(saved.settings.system, *failure_names.signature(v.checker, a)): a.message
+        for v in reversed(order_checks(found.checks))
         for a in reversed(v.anomalies)
     }
     return Bug(
@@ -131,7 +135,7 @@ def _bug(name: str, shapes: Sequence[Shape], folder: Path, commit: Commit | None
 
 def _worst(bug: Bug, other: Bug) -> Bug:
     """Merges two descriptions of the same bug. Returns `bug`, but with the failure of `other` if that one is worse."""
-    if results.severity(other.failure) >= results.severity(bug.failure):
+    if failure_names.severity(other.failure) >= failure_names.severity(bug.failure):
         return bug
     bug = msgspec.structs.replace(bug, message=other.message, failure=other.failure)
     return msgspec.structs.replace(bug, run=other.run, events=other.events) if other.run else bug
@@ -171,7 +175,7 @@ def group_alike(
         else:
             rest[finding.fingerprint].append(finding)
     for fingerprint, members in sorted(
-        rest.items(), key=lambda item: (not results.is_alarm(item[0]), -len(item[1]))
+        rest.items(), key=lambda item: (not failure_names.is_alarm(item[0]), -len(item[1]))
     ):
         # Keep the result of an earlier search for the cause of these failures.
         earlier = untraced.get(fingerprint) or known.get(members[0].bug or "")
@@ -186,7 +190,7 @@ def group_alike(
             if (not was_searched or known[bug].commit is None) and known[bug].excused == described.excused
         )
         near = [bug for bug, jobs in together.most_common(1) if 2 * jobs > len(members)]
-        if results.is_alarm(
+        if failure_names.is_alarm(
             fingerprint
         ):  # a stack trace names its own bug, so appearing together proves nothing
             near = [bug for bug in near if known[bug].commit and fingerprint in vanished]

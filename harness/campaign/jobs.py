@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import hashlib
 from functools import lru_cache
+from typing import Any
 
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Result
 
 NOT_IDENTITY = ("seed", "runs", "leave_running")
 """Settings that do not change what is tested."""
@@ -68,13 +69,36 @@ def _names(s: Settings) -> tuple[str, str]:
     return digest, " ".join(label)
 
 
-class JobResult(msgspec.Struct, frozen=True):
-    """The result of a job and how many attempts it took."""
+class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A job with its result, and with the measurements that the campaign keeps.
+
+    It travels between processes, so the result has neither the history nor the verdicts of single checkers.
+    """
 
     job: Job
-    answer: Answer
+    result: Result
     attempts: int = 1
+    events: int = 0
+    """The length of the history."""
+    trace: str | None = None
+    outages: dict[str, float] = {}
+    """The longest time without service in seconds, for each type of fault."""
+    convergence: tuple[bool, float] | None = None
+    """Whether the replicas agreed after the last heal, and after how many seconds. If they never did, the time for which
+    they were watched."""
+    situations: dict[str, bool] = {}
+    """The situations that should occur at least once in a night, and whether each occurred in this job."""
+    archive: bytes = b""
+    """The run folder as a ZIP archive, if the job ran on another machine."""
 
     @property
     def verdict(self) -> Valid:
-        return self.answer.verdict
+        return self.result.verdict
+
+    def change_result(self, **fields: Any) -> FinishedJob:
+        return msgspec.structs.replace(self, result=msgspec.structs.replace(self.result, **fields))
+
+
+def fail_job(settings: Settings, message: str, **fields: Any) -> FinishedJob:
+    """Returns a job that has ended with a harness error. `fields` are further fields of its result."""
+    return FinishedJob(Job(settings), Result(verdict=Valid.HARNESS_ERROR, message=message, **fields))

@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
-from sunder.harness.report import results
+from sunder.harness.results import run_folder
 
 
 class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -63,6 +63,6 @@ def write(file: Path, notes: dict[str, Note]) -> None:
     """Writes all notes that are not empty. Raises UsageError if the file cannot be written."""
     content = msgspec.json.encode({name: note for name, note in sorted(notes.items()) if note != Note()})
     try:
-        results.write_file(file, msgspec.json.format(content, indent=2) + b"\n")
+        run_folder.write_file(file, msgspec.json.format(content, indent=2) + b"\n")
     except OSError as problem:
         raise UsageError(f"cannot write {file}: {problem.strerror}: check its permissions") from None

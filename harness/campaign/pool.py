@@ -19,14 +19,16 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.scheduler import Scheduler, Slot
+from sunder.harness.campaign.scheduler import Scheduler, Slot, has_clusters
 from sunder.harness.campaign.small_runs import limit_seconds
-from sunder.harness.campaign.worker import Answer, Request, may_shrink
+from sunder.harness.campaign.worker import Request, may_shrink
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
+from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 
@@ -34,7 +36,7 @@ GRACE_SECONDS = 300.0
 """How much longer than expected a job may take before its worker is stopped."""
 
 BUILD_SECONDS = 7200.0
-"""How much longer a job in the emulated machine may take. The first job of each system builds this machine."""
+"""How much longer a job in a slow world may take. The first job of each system builds the emulated machine."""
 
 CLUSTERS_OF_PROCESSOR = 2
 """How many database clusters in containers can share a processor."""
@@ -65,7 +67,7 @@ class Worker:
         self._stopped = False
         self._variant = ExitStack()
 
-    def run(self, request: Request) -> Answer:
+    def run(self, request: Request) -> FinishedJob:
         """Runs one job. If the process crashes or hangs, the answer is a harness error with its last output."""
         s = request.settings
         if self._child is not None and (s.mutant != self.mutant or self._child.process.poll() is not None):
@@ -73,8 +75,8 @@ class Worker:
         try:
             child = self._child = self._child or self._start(s.mutant)
         except apply.DoesNotApply as problem:
-            return Answer(verdict=Valid.HARNESS_ERROR, message=str(problem))
-        self._outside = s.world != "sim"
+            return fail_job(s, str(problem))
+        self._outside = not find_world(s.world).simulated
         if self._stopped:
             child.process.kill()
         run_seconds = s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
@@ -82,30 +84,30 @@ class Worker:
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else limit_seconds(s)
         )
-        seconds_max += BUILD_SECONDS if s.world == "vm" else 0
+        seconds_max += BUILD_SECONDS if find_world(s.world).is_slow else 0
         end = time.monotonic() + seconds_max
         timer = Timer(seconds_max, self._end, (child,))
         timer.start()
         line = child.ask(request)
         timer.cancel()
         try:
-            return msgspec.json.decode(line, type=Answer)
+            return msgspec.json.decode(line, type=FinishedJob)
         except msgspec.MsgspecError:
             late = time.monotonic() >= end
             message = "The worker did not answer in time and was stopped." if late else _exit_reason(child)
             errors = child.last_errors()
             self.close()
-            return Answer(verdict=Valid.HARNESS_ERROR, message=message, error=errors)
+            return fail_job(s, message, error=errors)
 
-    def shrink(self, settings: Settings, answer: Answer) -> list[Answer]:
+    def shrink(self, settings: Settings, result: Result) -> list[FinishedJob]:
         """Shrinks the failure of a job, if that is possible. If the process dies, the result of the job stays the
         same. Returns an empty list, because shrinking gives no new result.
         """
-        if may_shrink(settings, answer):
-            shrunk = self.run(Request(settings=settings, failure=answer.folder))
+        if may_shrink(settings, result):
+            shrunk = self.run(Request(settings=settings, failure=result.path)).result
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
                 why = (shrunk.error.splitlines() or [shrunk.message])[-1]
-                screen.note(f"the failure in {answer.folder} could not be shrunk: {why}")
+                screen.note(f"the failure in {result.path} could not be shrunk: {why}")
         return []
 
     def _start(self, mutant: str | None) -> Child:
@@ -161,7 +163,9 @@ def clusters_max() -> int:
     return max(1, min(CLUSTERS_OF_PROCESSOR * default_workers(), free_mb // CLUSTER_MB))
 
 
-def run_jobs(jobs: Iterable[Job] | Queue, workers: int | None = None, **options: Any) -> Generator[JobResult]:
+def run_jobs(
+    jobs: Iterable[Job] | Queue, workers: int | None = None, **options: Any
+) -> Generator[FinishedJob]:
     """Yields the result of each job as soon as it is known. Closing the iterator stops the workers.
 
     `workers` is the number of processes. By default, there is one for each processor, and more for database clusters in
@@ -172,7 +176,7 @@ def run_jobs(jobs: Iterable[Job] | Queue, workers: int | None = None, **options:
     simulated = workers or default_workers()
     pool = Pool(
         queue=queue,
-        size=max(simulated, clusters if "docker" in queue.worlds else 0),
+        size=max(simulated, clusters if any(map(has_clusters, queue.worlds)) else 0),
         simulated_max=simulated,
         clusters_max=clusters,
         **options,
@@ -207,23 +211,23 @@ class Pool(Scheduler):
         if not self.go_on():
             self.queue.drop()
         while self.free:
-            startable = self.startable() if not self.queue else self.startable() & {"sim"}
+            startable = {name for name in self.startable() if not self.queue or find_world(name).simulated}
             found = next((each for each in self.unshrunk if each[0].settings.world in startable), None)
             if found is None:
                 break
             self.unshrunk.remove(found)
-            job, answer = found
+            job, result = found
             slot = self.free.pop()
             slot.mutant, slot.jobs = None, ((job, 1),)
-            shrinking = self.threads.submit(self.workers[slot.worker].shrink, job.settings, answer)
+            shrinking = self.threads.submit(self.workers[slot.worker].shrink, job.settings, result)
             self.begin(slot, shrinking, shrinks=True)
         super().assign()
 
-    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[list[Answer]]:
+    def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[list[FinishedJob]]:
         worker = self.workers[slot.worker]
         return self.threads.submit(lambda: [worker.run(request) for request in requests])
 
-    def receive(self, slot: Slot, future: Future[list[Answer]]) -> Iterator[JobResult]:
+    def receive(self, slot: Slot, future: Future[list[FinishedJob]]) -> Iterator[FinishedJob]:
         """Yields the result of a job. If the job failed, its failure is shrunk later, so that the result is stored
         even if shrinking fails.
         """
@@ -233,8 +237,8 @@ class Pool(Scheduler):
             return
         yield from self.accept(slot, answers)
         [[job, _]] = slot.jobs
-        if may_shrink(job.settings, answers[0]):
-            self.unshrunk.append((job, answers[0]))
+        if may_shrink(job.settings, answers[0].result):
+            self.unshrunk.append((job, answers[0].result))
 
     def close(self) -> None:
         # Stop all workers at the same time, because real nodes take some seconds to stop.

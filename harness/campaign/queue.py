@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container, Iterator, Sequence
-from typing import get_args
 
 from sunder.harness.campaign.jobs import Job
-
-WORLDS = frozenset(get_args(str))
+from sunder.harness.config.registry import WORLDS, find_world
 
 ROUNDS_MAX = 8
 ROUND_SEEDS = 16
@@ -72,7 +70,7 @@ class Queue:
         come last.
         """
         choices = [
-            ((not eager or world == "sim", lane[0][0], mutant not in hosted, lane[0][1]), lane)
+            ((not eager or find_world(world).simulated, lane[0][0], mutant not in hosted, lane[0][1]), lane)
             for (mutant, _, world), lane in self._lanes.items()
             if lane and world in worlds
         ]

@@ -6,7 +6,6 @@ The subclasses `Pool` and `Cluster` run the jobs.
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -16,21 +15,21 @@ from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job, JobResult
-from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.worker import Answer, Request
-from sunder.harness.config.settings import REPEATABLE
-from sunder.harness.reproduce.determinism import SAME
-from sunder.harness.worlds.vm.machine import MEMORY_MB
+import msgspec
 
-EXECUTE = "sunder.harness.config.build:run_settings"
-"""The function that runs a job, as `module:function`."""
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.jobs import FinishedJob, Job
+from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.worker import Request
+from sunder.harness.config.registry import WORLDS, find_world
+from sunder.harness.core.world import World
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.determinism import EXECUTE, SAME
 
 LOOK_SECONDS = 1.0
 """The time between two updates of the progress."""
 
-RunJobs = Callable[..., Generator[JobResult]]
+RunJobs = Callable[..., Generator[FinishedJob]]
 """A function such as `sunder.harness.campaign.pool.run_jobs`, which runs a campaign's jobs and yields their results."""
 
 
@@ -79,7 +78,7 @@ class Scheduler(ABC):
     """How many times to continue a valid run from its first rare moment, each time with another seed (see
     `reseeding.RareMoments`)."""
 
-    unshrunk: list[tuple[Job, Answer]] = field(default_factory=list[tuple[Job, Answer]])
+    unshrunk: list[tuple[Job, Result]] = field(default_factory=list[tuple[Job, Result]])
     """Failures that are stored, but not shrunk yet."""
 
     clusters_max: int = 1
@@ -95,7 +94,7 @@ class Scheduler(ABC):
     def submit(self, slot: Slot, requests: Sequence[Request]) -> Future[Any]:
         """Starts a batch and returns its future. When the batch ends, `results` passes this future to `receive`."""
 
-    def look(self) -> Iterator[JobResult]:
+    def look(self) -> Iterator[FinishedJob]:
         """Adds new workers, and removes lost ones. Called every second."""
         yield from ()
 
@@ -103,7 +102,7 @@ class Scheduler(ABC):
         """Returns a batch of jobs that starts with this one."""
         return ((job, attempt),)
 
-    def results(self) -> Iterator[JobResult]:
+    def results(self) -> Iterator[FinishedJob]:
         """Yields the result of each job as soon as it is known."""
         looked = float("-inf")
         while True:
@@ -149,18 +148,19 @@ class Scheduler(ABC):
     def startable(self) -> set[str]:
         """Returns the worlds in which another job may start now."""
         running = Counter(slot.world for slot in self.busy.values())
-        real = [slot for slot in self.busy.values() if slot.world not in REPEATABLE]
+        real = [slot for slot in self.busy.values() if not find_world(slot.world).deterministic]
         # Jobs on hosts, in pods or in the user's running containers all share the same nodes, so only one such job
         # can run at a time.
-        shared = any(slot.world != "docker" or slot.jobs[0][0].settings.containers for slot in real)
-        found = {
-            "sim": self.simulated_max is None or running["sim"] < self.simulated_max,
-            "vm": running["vm"] < machines_max(),
-            "docker": not shared and len(real) < self.clusters_max,
-            "ssh": not real,
-            "kubernetes": not real,
-        }
-        return {world for world, may_start in found.items() if may_start}
+        shared = any(not has_clusters(slot.world) or slot.jobs[0][0].settings.containers for slot in real)
+
+        def may_start(name: str, world: type[World]) -> bool:
+            if world.simulated:
+                return self.simulated_max is None or running[name] < self.simulated_max
+            if world.deterministic:
+                return running[name] < world.runs_max()
+            return not shared and len(real) < self.clusters_max if world.is_disposable else not real
+
+        return {name for name, world in WORLDS.items() if may_start(name, world)}
 
     def begin(self, slot: Slot, future: Future[Any], *, shrinks: bool = False) -> None:
         """Marks the slot as busy. When its future is done, `results` passes the future to `receive`."""
@@ -168,33 +168,33 @@ class Scheduler(ABC):
         self.busy[future] = slot
         future.add_done_callback(self.finished.put)
 
-    def receive(self, slot: Slot, future: Future[Any]) -> Iterator[JobResult]:
+    def receive(self, slot: Slot, future: Future[Any]) -> Iterator[FinishedJob]:
         """Yields the results of a finished batch."""
         yield from self.accept(slot, future.result())
 
-    def accept(self, slot: Slot, answers: Sequence[Answer]) -> Iterator[JobResult]:
+    def accept(self, slot: Slot, answers: Sequence[FinishedJob]) -> Iterator[FinishedJob]:
         """Makes the slot free again, and yields its results. Jobs without an answer and jobs to retry go back into
         the queue.
         """
         self.free.append(slot)
         for (job, attempt), answer in zip(slot.jobs, answers, strict=False):
-            if should_retry(answer) and attempt < self.attempts_max:
+            if should_retry(answer.result) and attempt < self.attempts_max:
                 self.queue.retry(job, attempt + 1)
             else:
-                yield JobResult(job, answer, attempt)
+                yield msgspec.structs.replace(answer, job=job, attempts=attempt)
         for job, attempt in reversed(slot.jobs[len(answers) :]):
             self.queue.retry(job, attempt)
 
 
-def machines_max() -> int:
-    """Returns how many emulated machines fit into the memory at the same time."""
-    memory_mb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20
-    return max(1, memory_mb // (MEMORY_MB + 1024))
+def has_clusters(world: str) -> bool:
+    """Returns whether each job in this world gets a cluster of its own that runs in real time, and so mostly waits."""
+    kind = find_world(world)
+    return kind.is_disposable and not kind.deterministic
 
 
-def should_retry(answer: Answer) -> bool:
+def should_retry(result: Result) -> bool:
     """Returns whether to run the job again after a harness error.
 
     Returns False if two runs with the same seed differed, because a retry could hide this.
     """
-    return answer.verdict is Valid.HARNESS_ERROR and answer.again in (None, SAME)
+    return result.verdict is Valid.HARNESS_ERROR and result.again in (None, SAME)

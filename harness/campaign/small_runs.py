@@ -15,13 +15,14 @@ from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
+from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import run_files
-from sunder.harness.report import environment, results, wording
-from sunder.harness.report.recording import Recording
+from sunder.harness.judging import failure_names, run_files
+from sunder.harness.judging.result import Failure
 from sunder.harness.reproduce import emitting, inputs, smallest
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.regression import Failure
+from sunder.harness.results import environment, run_folder, wording
+from sunder.harness.results.recording import Recording
 from sunder.nemeses.fault import tag_of
 from sunder.nemeses.schedule import Schedule
 
@@ -64,7 +65,7 @@ def showing(job: Path) -> dict[str, Path]:
     found: dict[str, Path] = {}
     for test in sorted(job.glob(f"*/{TEST}")):
         try:
-            saved = results.read_run(test.parent).results
+            saved = run_folder.read_run(test.parent).result
         except UsageError:
             continue  # a damaged file must not prevent the summary of the night
         for fingerprint in saved.fingerprints if saved else ():
@@ -100,7 +101,7 @@ class Shrinker:
         source = inputs.read(job)
         until = time.monotonic() + limit_seconds(settings)
         for signature, failure in source.signatures().items():
-            fingerprint = results.fingerprint(settings.system, *signature)
+            fingerprint = failure_names.fingerprint(settings.system, *signature)
             example = (settings.title, fingerprint)
             if example in self._shrunk or self._examples[fingerprint] >= EXAMPLES_MAX:
                 continue
@@ -115,7 +116,7 @@ class Shrinker:
 
 def limit_seconds(settings: Settings) -> float:
     """Returns the time limit for shrinking all failures of a job."""
-    return JOB_SECONDS if settings.world == "sim" else NODES_SECONDS
+    return JOB_SECONDS if find_world(settings.world).simulated else NODES_SECONDS
 
 
 def _shrink(
@@ -127,14 +128,14 @@ def _shrink(
     """
     own = configuration.own_settings(settings)
     settings, shrunk = smallest.shrink(source, own, [wanted], until - time.monotonic())
-    if shrunk.outcome is None:
+    if shrunk.result is None:
         return ()
     folder.mkdir()
     events = ", ".join(wording.count(n, kind) for kind, n in kinds(shrunk.schedule).items())
     around = {**environment.describe(), "shrunk_from": source.name, EVENTS: events}
     recording = Recording(folder, settings, around, is_replay=True)
-    recording.save_all(shrunk.outcome)
+    recording.save_all(shrunk.result)
     if recording.problems:
         raise OSError(recording.problems[0])
     emitting.write_test(source, settings, shrunk, folder / TEST)
-    return results.of(shrunk.outcome).fingerprints
+    return shrunk.result.fingerprints

@@ -34,10 +34,11 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
-from sunder.harness.report import results
-from sunder.harness.report.recording import correct_reports
+from sunder.harness.config.registry import find_world
+from sunder.harness.judging import failure_names, run_files
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import correct_reports
 from sunder.history.history import Malformed
 from sunder.nemeses import schedule as schedules
 
@@ -70,7 +71,7 @@ class Shape(NamedTuple):
     @property
     def worst(self) -> str:
         """The fingerprint of the worst failure."""
-        return min((finding.fingerprint for finding in self.findings), key=results.severity)
+        return min((finding.fingerprint for finding in self.findings), key=failure_names.severity)
 
     @property
     def jobs(self) -> set[tuple[int, int]]:
@@ -188,9 +189,9 @@ class Tracer:
                 shown: dict[tuple[int, int], tuple[str, ...]] = {}
                 old = versions.check_out(self.search.since, ())
                 with suppress(subprocess.CalledProcessError, ClusterLost), old, closing(running):
-                    for result in running:
-                        if result.verdict is not Valid.HARNESS_ERROR:
-                            shown[jobs[result.job]] = result.answer.fingerprints
+                    for done in running:
+                        if done.verdict is not Valid.HARNESS_ERROR:
+                            shown[jobs[done.job]] = done.result.fingerprints
                 if shown:
                     before = Counter(chain.from_iterable(shown.values()))
                     now = Counter(f.fingerprint for f in self.findings if f.job in shown)
@@ -357,13 +358,13 @@ class Tracer:
             without = versions.check_out(versions.latest, [commit.id for commit in self.left_out])
             # The changes of one commit may conflict with those of another.
             with suppress(subprocess.CalledProcessError, ClusterLost), without, closing(running):
-                for result in running:
-                    finding, answer = jobs[result.job], result.answer
-                    if answer.verdict is Valid.VALID:
+                for done in running:
+                    finding, result = jobs[done.job], done.result
+                    if result.verdict is Valid.VALID:
                         self.passed.add(finding.job)
-                    elif answer.verdict is Valid.INVALID:
-                        shown = answer.fingerprints
-                        remaining += [finding._replace(fingerprint=f, run=answer.folder) for f in shown]
+                    elif result.verdict is Valid.INVALID:
+                        shown = result.fingerprints
+                        remaining += [finding._replace(fingerprint=f, run=result.path) for f in shown]
         self.remained = {finding.fingerprint for finding in remaining}
         return remaining
 
@@ -374,7 +375,7 @@ class Tracer:
 
 
 def _is_simulated(run: Path) -> bool:
-    return results.read_run(run).settings.world == "sim"
+    return find_world(run_folder.read_run(run).settings.world).simulated
 
 
 def _select_simulated_failures(failed: Iterable[Finding]) -> Iterator[tuple[Job, Finding]]:
@@ -384,8 +385,8 @@ def _select_simulated_failures(failed: Iterable[Finding]) -> Iterator[tuple[Job,
     findings = {f.job: f for f in sorted(failed, key=lambda f: (f.seed, f.configuration))}
     for finding in findings.values():
         with suppress(UsageError):  # the run folder is damaged or was deleted
-            settings = results.read_run(Path(finding.run or "")).settings
-            if settings.world == "sim":
+            settings = run_folder.read_run(Path(finding.run or "")).settings
+            if find_world(settings.world).simulated:
                 yield Job(msgspec.structs.replace(settings, seed=finding.seed)), finding
 
 

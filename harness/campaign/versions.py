@@ -24,13 +24,15 @@ import msgspec
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import child_environment
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.settings import REPEATABLE
+from sunder.harness.config.registry import find_world
+from sunder.harness.judging.result import Attempts
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.report import results
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.results import run_folder
 
 START_SECONDS = 120.0
 """How much longer than the run itself a replay may take before it is stopped."""
@@ -377,6 +379,44 @@ class Releases(msgspec.Struct, frozen=True):
         return UNKNOWN
 
 
+def parse_releases(text: str) -> Releases:
+    """Reads the versions of a database from the option `--versions`. Raises UsageError if the text is not valid."""
+    variable, _, names = text.partition("=")
+    found = tuple(filter(None, names.split(",")))
+    if not re.fullmatch(r"[A-Za-z_]\w*", variable) or not found:
+        raise UsageError(
+            f"--versions cannot be {text!r}: write the variable and the versions, such as REDIS_VERSION=7.0,7.2,8.0"
+        )
+    return Releases(variable, found)
+
+
+def find_branch_point(revision: str) -> str:
+    """Returns the last common commit of the checkout and another branch or commit.
+
+    Raises UsageError if sunder's checkout does not have it, for example because the clone is shallow.
+    """
+
+    def git(*words: str) -> str:
+        return subprocess.run(
+            ["git", *words], cwd=top(), capture_output=True, text=True, check=False
+        ).stdout.strip()
+
+    commit = git("rev-parse", "--quiet", "--verify", "--end-of-options", f"{revision}^{{commit}}")
+    found = commit and git("merge-base", commit, "HEAD")
+    if not found:
+        missing = "no common commit with it" if commit else "no such commit"
+        raise UsageError(
+            f"--since {revision}: {top()} has {missing}: fetch it first, for example with `git fetch --unshallow`"
+        )
+    return found
+
+
+class _Printed(msgspec.Struct):
+    """The part of `sunder replay --json` that a search needs."""
+
+    attempts: Attempts
+
+
 def repeats(
     run: Path,
     variables: Mapping[str, str] = MappingProxyType({}),
@@ -398,11 +438,11 @@ def repeats(
     environment = child_environment(
         {**os.environ, "PYTHONPATH": os.environ.get("PYTHONPATH") or str(top()), **variables}
     )
-    settings = results.read_run(run).settings
-    if settings.world != "sim":
-        times = ATTEMPTS_ON_NODES if settings.world not in REPEATABLE else 2
+    settings = run_folder.read_run(run).settings
+    if not (world := find_world(settings.world)).simulated:
+        times = 2 if world.deterministic else ATTEMPTS_ON_NODES
     chosen = {key: text for key, text in settings.withheld if (key, text) in own}
-    options = ["--times", str(times), *plugins.words(), *configuration.own_flags(chosen)]
+    options = ["--json", "--times", str(times), *plugins.words(), *configuration.own_flags(chosen)]
     command = [sys.executable, "-P", "-m", "sunder", "replay", str(run.absolute()), *options]
     end = time.monotonic() + times * (settings.time_seconds + settings.recovery_time_seconds) + START_SECONDS
     with (
@@ -419,7 +459,8 @@ def repeats(
                 if not go_on() or time.monotonic() > end:
                     replay.terminate()  # SIGTERM lets replays on real nodes repair what they broke
                     return None
-    # If the code of a commit cannot be imported, no rate is printed for it.
-    if found := re.search(rb"REPRODUCED\s+(\d+) of (\d+)", printed):
-        return Rate(*map(int, found.groups()))
-    return None
+    try:
+        attempts = msgspec.json.decode(printed.splitlines()[-1], type=_Printed).attempts
+    except (IndexError, msgspec.MsgspecError):  # for example, the code of this commit cannot be imported
+        return None
+    return None if attempts.matched is None else Rate(attempts.matched, attempts.times)

@@ -17,7 +17,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
+from sunder.harness.results import run_folder
 from sunder.history import journal, shape
 from sunder.history.history import History, Malformed
 
@@ -53,7 +53,7 @@ def splits(rows: Iterable[Row]) -> list[tuple[str, Partition]]:
     return [(row.design.title, row.split) for row in rows if not isinstance(row.split, str)]
 
 
-def newest(settings: Settings) -> results.Saved | None:
+def newest(settings: Settings) -> run_folder.SavedRun | None:
     """Returns the newest run with these settings, or None if there is none.
 
     Leaves out damaged runs, runs that the user interrupted, and runs with another version of the user's client.
@@ -63,7 +63,7 @@ def newest(settings: Settings) -> results.Saved | None:
     folders = sorted(Path(settings.runs).glob(f"{settings.title}/*/{run_files.RESULTS}"), reverse=True)
     for file in folders:
         try:
-            saved = results.read_run(file.parent)
+            saved = run_folder.read_run(file.parent)
         except UsageError:
             continue
         about = saved.environment
@@ -74,12 +74,12 @@ def newest(settings: Settings) -> results.Saved | None:
     return None
 
 
-def problem(run: results.Saved | None) -> str:
+def problem(run: run_folder.SavedRun | None) -> str:
     """Returns the reason why a run cannot be measured, or "" if it can."""
-    if run is None or run.results is None:
+    if run is None or run.result is None:
         return "the run did not finish"
-    if run.results.verdict is Valid.HARNESS_ERROR:
-        return run.results.message
+    if run.result.verdict is Valid.HARNESS_ERROR:
+        return run.result.message
     try:
         history = journal.read_journal(run.folder / run_files.HISTORY)
         shape.check_shape(history)
@@ -88,7 +88,7 @@ def problem(run: results.Saved | None) -> str:
         return str(problem)
 
 
-def row(design: Design, run: results.Saved | str) -> Row:
+def row(design: Design, run: run_folder.SavedRun | str) -> Row:
     """Returns the measurements of one database. `run` is its saved run, or the reason why there is none."""
     run = run if isinstance(run, str) else problem(run) or run
     if isinstance(run, str):

@@ -14,9 +14,9 @@ from sunder.harness.compare.measured import Row, splits, summary
 from sunder.harness.compare.picture import NARROW, picture
 from sunder.harness.compare.plan import Design
 from sunder.harness.judging.run_files import REPORT
-from sunder.harness.report.markup import Markup, el, join
-from sunder.harness.report.parts import command_box, document, titled_section
-from sunder.harness.report.wording import count
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import command_box, document, titled_section
+from sunder.harness.results.wording import count
 
 T = TypeVar("T")
 

@@ -7,9 +7,9 @@ from itertools import zip_longest
 
 from sunder.harness.compare.measure import Partition, Second
 from sunder.harness.compare.measured import gives_up
-from sunder.harness.report.markup import Markup, el, join
-from sunder.harness.report.parts import asset
-from sunder.harness.report.wording import count
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import asset
+from sunder.harness.results.wording import count
 
 WIDE, NARROW = 960, 360
 BAND = 16

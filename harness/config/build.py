@@ -8,8 +8,9 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
-from sunder.harness.core.outcome import Outcome, Progress
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
+from sunder.harness.judging.result import Result
 from sunder.nemeses.schedule import Schedule
 
 
@@ -31,6 +32,6 @@ def run_settings(
     folder: Path | None = None,
     progress: Callable[[Progress], None] | None = None,
     lean: bool = False,
-) -> Outcome:
+) -> Result:
     """Builds a test and runs it."""
     return runner.run(build_test(settings, schedule, lean=lean), folder=folder, progress=progress)

@@ -8,12 +8,6 @@ from sunder.harness.common.options import Help
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 
-IN_KUBERNETES = ("kubernetes", "manifest", "context", "namespace", "service", "operator", "helper_image")
-"""The settings that only the world `kubernetes` has."""
-
-REPEATABLE = ("sim", "vm")
-"""The worlds in which the same settings always give the same history, byte for byte."""
-
 SEED_MAX = 2**63 - 1
 
 

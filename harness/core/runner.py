@@ -11,19 +11,22 @@ from time import perf_counter
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.outcome import Outcome, Progress, Recorded, judge_run
 from sunder.harness.core.phases.final_reads import read_final_state, read_restored_markers
 from sunder.harness.core.phases.load import Load
 from sunder.harness.core.phases.observation import Observation, record_formation, record_formation_again
 from sunder.harness.core.phases.preload import preload, read_preloaded
 from sunder.harness.core.phases.recovery import recover
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session, open_session
 from sunder.harness.core.test import Test
+from sunder.harness.judging.result import Recorded, Result, build_result
+from sunder.harness.judging.verdicts import Failure, judge
+from sunder.history.journal import read_journal
 
 
 def run(
     test: Test, *, folder: Path | None = None, progress: Callable[[Progress], None] | None = None
-) -> Outcome:
+) -> Result:
     """Runs a test and judges its history. If a folder is given, the history is written there during the run."""
     began = perf_counter()
 
@@ -34,10 +37,14 @@ def run(
         return open_session(cluster, folder, progress).record(run_phases)
 
     recorded = test.world.record(test, folder, progress, record_here)
-    outcome = judge_run(recorded, test.schedule, witnesses=test.observes, seconds=perf_counter() - began)
-    if folder is not None and outcome.verdict is not Valid.INVALID:
+    history = read_journal(recorded.journal)
+    # The history lacks an error if the error kept sunder from writing it.
+    failure = Failure(recorded.errors[0], recorded.is_partial) if recorded.errors else None
+    decision = judge(history, failure=failure, witnesses=test.observes)
+    if folder is not None and decision.verdict is not Valid.INVALID:
         test.world.discard_evidence(folder)
-    return outcome
+    seconds = perf_counter() - began
+    return build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
 
 
 async def run_phases(session: Session) -> None:

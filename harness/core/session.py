@@ -18,10 +18,11 @@ from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.logs.alarms import record_alarms
 from sunder.harness.core.nemesis import Nemesis
-from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import RunningWorld, Support
+from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.history.alarms import Processes
 from sunder.history.journal import Journal, MemoryJournal
@@ -189,6 +190,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         name=test.name,
         world=test.world.name,
         simulated=test.world.simulated,
+        restarts_nodes=test.world.restarts_nodes,
         system=test.database.name,
         has_quorums=test.database.replicas is not None,
         workload=test.workload.name,

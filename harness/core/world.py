@@ -15,8 +15,9 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client
-from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.transport import Transport
+from sunder.harness.judging.result import Recorded
 from sunder.history.alarms import Processes
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER
@@ -41,6 +42,16 @@ class World:
     """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
     deterministic: ClassVar[bool] = False
     """Whether the same test always gives the same history, byte for byte."""
+    where: ClassVar[str] = "on real nodes"
+    """The world in a sentence, such as "in containers"."""
+    is_disposable: ClassVar[bool] = False
+    """Whether sunder makes new machines for each run. Then several runs may go on at once."""
+    is_shared: ClassVar[bool] = False
+    """Whether the nodes run on machines that others may use too. Regression tests never touch those."""
+    is_slow: ClassVar[bool] = False
+    """Whether a run takes far longer than the test's own time. Campaigns then wait longer, and shrink no failures."""
+    restarts_nodes: ClassVar[bool] = False
+    """Whether the world starts killed nodes again by itself."""
 
     nodes: int = 5
     """The number of nodes, unless the world finds them itself."""
@@ -95,8 +106,33 @@ class World:
         """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
         return here()
 
+    @classmethod
+    def why_unavailable(cls) -> str:
+        """Returns why this machine cannot run the world, so that optional tests are skipped. Returns "" if it can."""
+        return ""
+
+    @classmethod
+    def runs_max(cls) -> int:
+        """Returns how many runs fit on this machine at once. Campaigns ask only deterministic worlds of real nodes."""
+        return 1
+
+    def find_evidence(self, folder: Path) -> list[Path]:
+        """Returns the large files in a run folder that only the replay of a failure needs. A replay gets copies."""
+        return []
+
     def discard_evidence(self, folder: Path) -> None:
-        """Deletes the large files that only the replay of a failure needs. Called after runs that were not invalid."""
+        """Deletes these files. Called if the run was not invalid, or if its seed is enough to repeat it."""
+        for file in self.find_evidence(folder):
+            file.unlink()
+
+    def open_shell(self, test: Test, seconds: float) -> None:
+        """Runs the test up to this time, and opens a shell there. Raises UsageError if the world cannot pause a run."""
+        raise UsageError(
+            "without --branches, --until opens a shell in the emulated machine: add --world vm or --branches"
+        )
+
+    def prepare_branches(self, test: Test, seconds: float) -> None:
+        """Called before several runs that equal this test up to this time. A world may save its state at that time."""
 
 
 class RunningWorld(Protocol):

@@ -21,6 +21,7 @@ from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
 from sunder.harness.common.errors import UsageError, unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
+from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.sources import head_of, history_file
 from sunder.history import journal
 from sunder.history.formats import catalog, edn
@@ -288,12 +289,6 @@ Show = Callable[[str], None]
 """A function that shows the progress to the user."""
 
 
-class Checked(Decision, frozen=True, kw_only=True):
-    """A history with its verdict."""
-
-    read: Reading
-
-
 def check_file(
     path: Path,
     checkers: Sequence[str] = (),
@@ -303,7 +298,7 @@ def check_file(
     partial: bool = False,
     allowed: ResourceLimits | None = None,
     progress: Callable[[Path], AbstractContextManager[Show]] = lambda file: nullcontext(lambda text: None),
-) -> Checked:
+) -> Result:
     """Reads and judges the history in a file, a folder or an archive.
 
     Raises UsageError if there is no complete history, or if one of the checkers does not exist. Raises OverBudget or
@@ -336,7 +331,7 @@ def check_file(
 
 def check_history(
     found: Reading, checkers: Sequence[str] = (), around: Around = nullcontext, waived: Sequence[str] = ()
-) -> Checked:
+) -> Result:
     """Judges a history, by default with the checkers that suit it.
 
     If two readings fit the history and only one of them is invalid, the verdict is unknown, and names the option that
@@ -353,9 +348,12 @@ def check_history(
         return other
     if is_invalid != (other.verdict is Valid.INVALID):
         undecided = _leave_open(result.checks, ambiguity.question)
-        return Checked(**msgspec.structs.asdict(undecided), read=found)
+        return build_result(undecided, found.history, reading=found)
     if is_invalid and ambiguity.is_weaker:  # only these anomalies hold in both readings
-        return msgspec.structs.replace(other, read=msgspec.structs.replace(other.read, message=found.message))
+        assert other.reading is not None
+        return msgspec.structs.replace(
+            other, reading=msgspec.structs.replace(other.reading, message=found.message)
+        )
     return result
 
 
@@ -364,7 +362,7 @@ def _leave_open(checks: Iterable[Verdict], reason: str) -> Decision:
     return decide((), [Verdict(checker=each.checker, valid=Valid.UNKNOWN, reason=reason) for each in checks])
 
 
-def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Checked:
+def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Result:
     history = found.history
     if found.format == SUNDER:
         checkers = checkers or found.judged_by
@@ -385,4 +383,4 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
         decision = msgspec.structs.replace(
             decision, checks=(msgspec.structs.replace(first, not_judged=said), *rest)
         )
-    return Checked(**msgspec.structs.asdict(decision), read=found)
+    return build_result(decision, found.history, reading=found)

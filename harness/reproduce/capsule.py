@@ -22,15 +22,15 @@ def pack(folder: Path, file: Path) -> int:
 
     Raises UsageError if the run did not finish, or if the capsule already exists.
     """
-    from sunder.harness.report import results
+    from sunder.harness.results import run_folder
 
-    results.refuse_links(folder)
-    saved = results.read_run(folder)
+    run_folder.refuse_links(folder)
+    saved = run_folder.read_run(folder)
     missing = [name for name in NEEDED if not (folder / name).is_file()]
-    if missing or saved.results is None:
+    if missing or saved.result is None:
         raise UsageError(
             f"{folder} has no {', '.join(missing) or run_files.RESULTS}, as the run did not finish: run it again with"
-            f" `{results.repeating(saved)}`"
+            f" `{run_folder.repeating(saved)}`"
         )
     if file.exists():
         raise UsageError(f"{file} exists: choose another file, or remove it")

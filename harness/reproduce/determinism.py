@@ -13,18 +13,24 @@ import random
 import secrets
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.common import processes
+from sunder.harness.common import processes, screen
 from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.config import plugins
+from sunder.harness.config.objects import make_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.core.test import Test
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
+
+EXECUTE = "sunder.harness.config.build:run_settings"
+"""The function with which other processes run a test, as `module:function`."""
 
 SAME = "same"
 EXCERPT_CHARACTERS = 160
@@ -50,8 +56,23 @@ def _difference(mine: Mapping[str, str], other: Mapping[str, str]) -> str:
     return f"{name} differs in line {line}: <{one}> in the first run and <{two}> in the second"
 
 
-def add_verdict(outcome: Outcome, difference: str) -> Outcome:
-    """Adds a harness error to a run's outcome, because a second run with the same seed differed. An invalid run stays
+def confirm_failure(test: Test, result: Result) -> Result:
+    """Repeats a failed run in a second process, if its world is deterministic. Returns the result with `again` set."""
+    world = test.world
+    if not world.deterministic or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
+        return result
+    with closing(SecondProcess(EXECUTE)) as second, screen.line() as show:
+        show(lambda: "running the same seed again, to check that it gives the same history")
+        result = second.confirm(result, make_settings(test))
+    if result.folder is not None and result.again == SAME:
+        world.discard_evidence(result.folder)
+    elif result.folder is not None and world.find_evidence(result.folder):
+        screen.note("the run folder has a recording of the run, so `sunder replay` can repeat it exactly")
+    return result
+
+
+def add_verdict(result: Result, difference: str) -> Result:
+    """Adds a harness error to a run's result, because a second run with the same seed differed. An invalid run stays
     invalid.
     """
     broken = Verdict(
@@ -60,12 +81,12 @@ def add_verdict(outcome: Outcome, difference: str) -> Outcome:
         reason=f"two runs with the same seed differ: {difference}",
         evidence={"remedy": REMEDY},
     )
-    verdicts = [*outcome.verdicts, broken]
-    if outcome.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
+    verdicts = (*result.checks, broken)
+    if result.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
         also = "; also, a second run with the same seed differed, which is an error of the harness"
-        return msgspec.structs.replace(outcome, message=outcome.message + also, verdicts=verdicts)
+        return msgspec.structs.replace(result, message=result.message + also, checks=verdicts)
     error = decide((), [broken])
-    return msgspec.structs.replace(outcome, verdict=error.verdict, message=error.message, verdicts=verdicts)
+    return msgspec.structs.replace(result, verdict=error.verdict, message=error.message, checks=verdicts)
 
 
 # The second process
@@ -77,12 +98,12 @@ _POOLED_BYTES_MAX = 512
 """The maximum size of the objects that `scattered_memory` can move. Python allocates larger objects elsewhere."""
 
 
-def digest(outcome: Outcome) -> dict[str, str]:
+def digest(result: Result) -> dict[str, str]:
     """Returns everything that a run produced, by name. All values must be equal for all runs with the same seed."""
     return {
-        "the history": outcome.journal.decode("utf-8", "replace"),
-        **{f"the verdict of {v.checker}": msgspec.json.encode(v).decode() for v in outcome.verdicts},
-        "the hash of all messages and disk writes": outcome.trace or "",
+        "the history": result.recorded.journal.decode("utf-8", "replace"),
+        **{f"the verdict of {v.checker}": msgspec.json.encode(v).decode() for v in result.checks},
+        "the hash of all messages and disk writes": result.recorded.trace or "",
     }
 
 
@@ -95,7 +116,12 @@ class SecondProcess:
         self._hash_seed = ""
         self._child: Child | None = None
 
-    def compare(self, outcome: Outcome, settings: Settings) -> str:
+    def confirm(self, result: Result, settings: Settings) -> Result:
+        """Repeats a finished run. Returns its result with `again` set, and with a harness error if the runs differ."""
+        again = self.compare(result, settings)
+        return msgspec.structs.replace(result if again == SAME else add_verdict(result, again), again=again)
+
+    def compare(self, result: Result, settings: Settings) -> str:
         """Repeats a finished run. Returns SAME, or a sentence about the first difference."""
         child = self._child = self._child or self._start()
         line = child.ask(settings)
@@ -103,7 +129,7 @@ class SecondProcess:
             errors = " ".join(child.last_errors().split())[-300:]
             self.close()
             return f"the second run did not finish: {errors or 'it printed no error'}"
-        mine, other = digest(outcome), msgspec.json.decode(line, type=dict[str, str])
+        mine, other = digest(result), msgspec.json.decode(line, type=dict[str, str])
         if mine == other:
             return SAME
         return f"{_difference(mine, other)}; the second run had {HASH_SEED}={self._hash_seed}"
@@ -146,9 +172,9 @@ def answering(execute_name: str) -> Callable[[Settings], dict[str, str]]:
 
     def answer(settings: Settings) -> dict[str, str]:
         blocks = scattered_memory(draw)
-        outcome = execute(settings)
+        result = execute(settings)
         del blocks
-        return digest(outcome)
+        return digest(result)
 
     return answer
 

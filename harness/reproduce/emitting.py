@@ -9,13 +9,13 @@ import msgspec
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
-from sunder.harness.report import next_steps, results
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import confidence
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.regression import ineffective_faults
+from sunder.harness.reproduce.replaying import find_ineffective_faults
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.reproduce.smallest import WHERE
+from sunder.harness.results import next_steps, run_folder
 from sunder.nemeses.schedule import Schedule
 
 TEST = '''\
@@ -25,14 +25,13 @@ Found {world} by {title}, seed {seed}{planted}.
 Minimised by `sunder shrink` to {left} of {total} operations and faults in {attempts} executions.
 {rate}{patch}"""
 
-from sunder.harness.reproduce.regression import replay
+from sunder.harness.reproduce.regression import replay_in_test
 
 SCHEDULE = {schedule}
 
 
 def test_{slug}() -> None:
-    result = replay(SCHEDULE{arguments})
-    assert not result.ineffective, "a fault had no effect, so this test proves nothing: shrink the failure again"
+    result = replay_in_test(SCHEDULE{arguments})
     assert not result.failures, result.message
 '''
 
@@ -53,22 +52,22 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
 
     Returns the file, or None if it could not be written.
     """
-    outcome, wanted, rate = shrunk.outcome, shrunk.failure, shrunk.rate
-    assert outcome is not None, shrunk
+    result, wanted, rate = shrunk.result, shrunk.failure, shrunk.rate
+    assert result is not None, shrunk
     content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
-    shown = [(v.checker, a) for v in outcome.verdicts for a in v.anomalies if v.judged]
+    shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]
     # Prefer an anomaly on the wanted key. On real nodes, the failure may appear on another key.
     alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]
     alike.sort(key=lambda a: a.key != wanted[2])
-    message = alike[0].message if alike else outcome.message
+    message = alike[0].message if alike else result.message
     planted = f", with the planted bug {source.settings.mutant}" if source.settings.mutant else ""
-    idle = tuple(ineffective_faults(outcome))
+    idle = tuple(find_ineffective_faults(result))
     arguments: dict[str, Any] = {"ineffective": idle} if idle else {}
     reliability = ""
-    if settings.world != "sim":
+    if settings.world != Settings().world:
         arguments["world"] = settings.world
         arguments |= configuration.own_settings(settings)
-    if settings.world not in REPEATABLE:
+    if not find_world(settings.world).deterministic:
         times = confidence.attempts_needed(rate.likely)
         arguments["times"] = times
         if rate.times:
@@ -77,7 +76,7 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         arguments["plugins"] = used
     text = TEST.format(
         message=in_docstring(message),
-        world=WHERE[source.settings.world],
+        world=in_docstring(find_world(source.settings.world).where),
         title=in_docstring(source.settings.title),
         seed=source.settings.seed,
         planted=in_docstring(planted),
@@ -93,7 +92,7 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         else "",
     )
     try:
-        results.write_file(file, text)
+        run_folder.write_file(file, text)
     except OSError as problem:
         screen.note(f"the test {file} was not written: {problem.strerror}")
         return None

@@ -13,9 +13,8 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.regression import Failure, failures
 from sunder.harness.reproduce.reseeding import variant
 from sunder.harness.reproduce.shrinking import Judged, Minimiser, Shrunk, guesses
 from sunder.nemeses.schedule import Schedule
@@ -42,8 +41,8 @@ class CandidateTest(msgspec.Struct, frozen=True):
     lean: bool
 
     def judge(self, candidate: Schedule) -> Judged:
-        outcome = run_settings(self.settings, candidate, lean=self.lean)
-        return Judged(same=self.wanted in failures(outcome), message=difference(outcome, self.wanted))
+        result = run_settings(self.settings, candidate, lean=self.lean)
+        return Judged(same=self.wanted in result.failures, message=difference(result, self.wanted))
 
 
 def tests_of(settings: Settings, wanted: Failure) -> tuple[CandidateTest, CandidateTest]:
@@ -54,11 +53,11 @@ def tests_of(settings: Settings, wanted: Failure) -> tuple[CandidateTest, Candid
     return CandidateTest(short, wanted, lean=True), CandidateTest(settings, wanted, lean=False)
 
 
-def difference(outcome: Outcome, wanted: Failure) -> str:
-    """Says how an outcome differs from the failure that it should show, such as `another key fails`."""
-    if any(v.valid is Valid.HARNESS_ERROR for v in outcome.verdicts):
+def difference(result: Result, wanted: Failure) -> str:
+    """Says how an result differs from the failure that it should show, such as `another key fails`."""
+    if any(v.valid is Valid.HARNESS_ERROR for v in result.checks):
         return "the harness fails"
-    kinds = sorted({kind for _, kind, _ in failures(outcome)})
+    kinds = sorted({kind for _, kind, _ in result.failures})
     if wanted[1] in kinds:
         return "another key fails"
     return f"it fails in another way: {', '.join(kinds)}" if kinds else GONE
@@ -71,11 +70,11 @@ def shrink(source: Input, settings: Settings, wanted: Sequence[Failure], budget_
     """
     until = time.monotonic() + budget_s
     message = ""
-    for number in range(VARIANTS_MAX if source.settings.world != "sim" else 1):
-        schedule = variant(source.schedule, "sim", number)
+    for number in range(VARIANTS_MAX if source.settings.world != settings.world else 1):
+        schedule = variant(source.schedule, settings.world, number)
         first = run_settings(settings, schedule)
         message = first.message
-        failure = _most_similar(failures(first), wanted)
+        failure = _most_similar(first.failures, wanted)
         if failure is not None and (shrunk := _smallest(source, settings, schedule, failure, until)):
             return shrunk
     return Shrunk(schedule=source.schedule, attempts=0, why=message)
@@ -89,7 +88,7 @@ def _smallest(
     for test in tests_of(settings, failure):
         if not test.judge(schedule).same:
             continue
-        if source.settings.world != "sim" and not executions:
+        if source.settings.world != settings.world and not executions:
             screen.note(f"the simulator shows {'/'.join(failure[:2])} too, so sunder shrinks the run there")
         with screen.line() as show:
 
@@ -109,10 +108,10 @@ def _smallest(
             ).run()
         last = run_settings(settings, shrunk.schedule)
         executions += shrunk.attempts + 1
-        fails = failure in failures(last)
+        fails = failure in last.failures
         if fails or shrunk.interrupted:
-            outcome = last if fails else None
-            return msgspec.structs.replace(shrunk, attempts=executions, failure=failure, outcome=outcome)
+            result = last if fails else None
+            return msgspec.structs.replace(shrunk, attempts=executions, failure=failure, result=result)
         # The smallest schedule does not fail in a complete run. So shrink again, with complete runs only.
     return None
 

@@ -17,14 +17,15 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
 from sunder.harness.config.objects import make_test, world_settings
-from sunder.harness.config.registry import WORLDS
+from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.plan import families_in
 from sunder.harness.core.test import Test
-from sunder.harness.judging import run_files, sources
+from sunder.harness.judging import failure_names, run_files, sources
+from sunder.harness.judging.result import Failure, Result, build_result
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.report import results
 from sunder.harness.reproduce import capsule
+from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import Malformed
@@ -44,8 +45,8 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     settings: Settings
     """The settings of the original run. To replay it on real nodes, the user must choose those in `withheld` again."""
     schedule: Schedule
-    results: results.Results | None = None
-    """The results of the original run, if it has any."""
+    result: Result | None = None
+    """The result of the original run, if it is known."""
     journal: bytes | None = None
     """The history of the original run, if it has one."""
     folder: Path | None = None
@@ -60,12 +61,33 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def signatures(self) -> dict[tuple[str, str], tuple[str, str, Any]]:
         """Maps the signature of each failure that a campaign lists to its first anomaly, as in `failures`."""
-        listed = results.signatures(self.results.results if self.results else ())
+        listed = failure_names.signatures(self.result.checks if self.result else ())
         found: dict[tuple[str, str], tuple[str, str, Any]] = {}
         for verdict, anomaly in self._anomalies():
-            if (name := results.signature(verdict.checker, anomaly)) in listed:
+            if (name := failure_names.signature(verdict.checker, anomaly)) in listed:
                 found.setdefault(name, (verdict.checker, anomaly.kind, anomaly.key))
         return found
+
+    def choose_failures(self, name: str | None) -> list[Failure]:
+        """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
+
+        Raises UsageError if the original run shows no such failure.
+        """
+        if self.result is None:
+            raise UsageError(
+                f"{self.name} does not say which failure to look for: run it with `sunder replay {self.name}`, or give a run folder"
+            )
+        if not failure_names.signatures(self.result.checks):
+            raise UsageError(
+                f"{self.name} shows no failure, so there is nothing to shrink: choose a run that is invalid"
+            )
+        known = self.failures()
+        if name is None:
+            return known
+        if named := [failure for failure in known if name in (failure[0], "/".join(failure[:2]))]:
+            return named[:1]
+        names = dict.fromkeys("/".join(failure[:2]) for failure in known)
+        raise UsageError(f"{self.name} shows no {name!r}: choose one of {', '.join(names)}")
 
     def anomaly(self, failure: tuple[str, str, Any]) -> Anomaly | None:
         """Returns the original run's anomaly with this checker, kind and key.
@@ -85,18 +107,20 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         )
         return msgspec.structs.replace(found, witness=witness, context=context)
 
-    def paced(self, world: str) -> Schedule:
-        """Prepares the schedule for another world.
+    def prepare(self, world: str) -> Schedule:
+        """Returns the schedule, prepared for a replay in this world.
 
         Real nodes are slower than the simulator. So on real nodes, each event waits for the events that had ended before
-        it began in the original run.
+        it began in the original run. If the world may elect another leader, faults that hit the leader are aimed at it.
         """
-        if self.journal is None or world == "sim" or world == self.settings.world == "vm":
-            return self.schedule
-        return pacing.order_schedule(self.schedule, journals.read_journal(self.journal))
+        kind, schedule = find_world(world), self.schedule
+        is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
+        if self.journal is not None and not is_exact:
+            schedule = pacing.order_schedule(schedule, journals.read_journal(self.journal))
+        return schedule if kind.deterministic else schedules.aimed_at_leader(schedule)
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
-        verdicts = self.results.results if self.results is not None else ()
+        verdicts = self.result.checks if self.result is not None else ()
         return [(v, a) for v in verdicts if v.fails for a in v.anomalies]
 
 
@@ -107,7 +131,7 @@ def read(path: Path) -> Input:
         if not path.is_file() or (
             path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()
         ):
-            return _run(results.read_run(path))
+            return _run(run_folder.read_run(path))
         with limits.regular(path) as file:
             begin = file.read(4096)
         if schedules.FORMAT.encode() in begin:
@@ -123,13 +147,14 @@ def read(path: Path) -> Input:
         raise UsageError(f"{path} cannot be read: {problem.strerror or problem}") from None
 
 
-def of_schedule(content: Mapping[str, Any], world: str = "sim") -> Input:
-    """Reads a schedule and prepares it for a run in `world`. Removes the planted bug from the settings. Raises UsageError if the schedule
-    is not valid.
+def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None) -> Input:
+    """Reads a schedule and prepares it for a run in `world`, by default in its own.
+
+    Removes the planted bug from the settings. Raises UsageError if the schedule is not valid.
     """
     try:
         schedule = schedules.load_schedule(msgspec.json.encode(content))
-        here = msgspec.structs.replace(settings_of(schedule), world=world, mutant=None)
+        here = msgspec.structs.replace(settings_of(schedule), world=world or schedule.world, mutant=None)
         return Input(name="the schedule", schedule=schedule, settings=here)
     except Malformed as problem:
         raise UsageError(str(problem)) from None
@@ -162,7 +187,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     return settings
 
 
-def _with_code(run: results.Saved, problem: UsageError) -> UsageError:
+def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
     """If the run folder has a copy of the missing plugin, returns an error that says how to load this copy.
 
     sunder does not load the copy itself, because a stranger may have written it.
@@ -185,12 +210,12 @@ def _with_code(run: results.Saved, problem: UsageError) -> UsageError:
     return problem
 
 
-def _run(run: results.Saved) -> Input:
-    results.refuse_links(run.folder)
+def _run(run: run_folder.SavedRun) -> Input:
+    run_folder.refuse_links(run.folder)
     file = run.folder / run_files.SCHEDULE
-    if run.results is not None and not file.is_file():
+    if run.result is not None and not file.is_file():
         raise UsageError(
-            f"{run.folder} has no {run_files.SCHEDULE}: run the test again with `{results.repeating(run)}`"
+            f"{run.folder} has no {run_files.SCHEDULE}: run the test again with `{run_folder.repeating(run)}`"
         )
     schedule = schedules.load_schedule(file) if file.is_file() else Schedule()
     try:
@@ -199,18 +224,26 @@ def _run(run: results.Saved) -> Input:
         raise _with_code(run, problem) from None
     journal = (
         limits.read_stored_file(run.folder / run_files.HISTORY, sys.maxsize)
-        if run.results is not None
+        if run.result is not None
         else None
     )
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
         schedule=schedule,
-        results=run.results,
+        result=run.result,
         journal=journal,
         folder=run.folder,
         environment=run.environment,
     )
+
+
+def of_result(result: Result) -> Input:
+    """Returns the run that has this result. Raises UsageError if it comes from no run."""
+    if result.folder is not None:
+        return read(result.folder)
+    source = of_schedule(result.schedule)
+    return msgspec.structs.replace(source, name="the run", result=result, journal=result.recorded.journal)
 
 
 def _history(path: Path) -> Input:
@@ -222,7 +255,7 @@ def _history(path: Path) -> Input:
         name=str(path),
         settings=settings_of(schedule),
         schedule=schedule,
-        results=results.build_results(history.header, judge(history)),
+        result=build_result(judge(history), history),
         journal=path.read_bytes(),
     )
 

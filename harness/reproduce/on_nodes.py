@@ -16,13 +16,13 @@ import msgspec
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common import screen
 from sunder.harness.config.build import run_settings
-from sunder.harness.config.settings import REPEATABLE, Settings
-from sunder.harness.core.outcome import Outcome
-from sunder.harness.report.results import lasting_kind
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure_names import lasting_kind
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.regression import Failure, failures
 from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -42,19 +42,20 @@ CONFIRM_SHARE = 0.25
 
 
 class Attempts:
-    """Runs schedules on real nodes to see whether they show the wanted failure. Keeps the outcomes that showed it."""
+    """Runs schedules on real nodes to see whether they show the wanted failure. Keeps the results that showed it."""
 
     def __init__(
         self, settings: Settings, wanted: Failure, show: Callable[[Callable[[], str]], None]
     ) -> None:
         self.settings = settings
+        self.is_deterministic = find_world(settings.world).deterministic
         self.wanted = wanted
         self.count = 0
         self.doing = ""
         """The purpose of the current attempts, as the progress line shows it."""
         self.last = ""
-        """How the outcome of the last attempt differed from the failure that it should show."""
-        self._failed: dict[bytes, Outcome] = {}
+        """How the result of the last attempt differed from the failure that it should show."""
+        self._failed: dict[bytes, Result] = {}
         self._show = show
 
     def once(self, schedule: Schedule, *, complete: bool = False) -> bool:
@@ -64,16 +65,16 @@ class Attempts:
         self.count += 1
         self._show(lambda: f"attempt {self.count}: {self.doing}")
         repeated = rounds.repeated(schedule, self.settings.world)
-        outcome = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
+        result = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
         # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
-        same = self.wanted[:2] in {failure[:2] for failure in failures(outcome)}
+        same = self.wanted[:2] in {failure[:2] for failure in result.failures}
         if same:
-            self._failed[msgspec.json.encode(schedule)] = outcome
+            self._failed[msgspec.json.encode(schedule)] = result
         else:
-            self.last = difference(outcome, self.wanted)
+            self.last = difference(result, self.wanted)
         return same
 
-    def outcome_of(self, schedule: Schedule) -> Outcome | None:
+    def result_of(self, schedule: Schedule) -> Result | None:
         return self._failed.get(msgspec.json.encode(schedule))
 
     def proof(self, schedule: Schedule) -> dict[int, str]:
@@ -81,13 +82,13 @@ class Attempts:
 
         Maps the `order` of each operation to a text that says what the history would show without the operation.
         """
-        outcome = self.outcome_of(schedule)
-        played = pacing.match_schedule(outcome.schedule, outcome.history) if outcome is not None else None
-        if outcome is None or played is None:
+        result = self.result_of(schedule)
+        played = pacing.match_schedule(result.schedule, result.history) if result is not None else None
+        if result is None or played is None:
             return {}
         anomaly = next(
             a
-            for v in outcome.verdicts
+            for v in result.checks
             for a in v.anomalies
             if lasting_kind(v.checker, a.kind) == lasting_kind(*self.wanted[:2])
         )
@@ -96,7 +97,7 @@ class Attempts:
         without = dict(zip(anomaly.witness, anomaly.without, strict=False))
         texts = {
             o.index if o.parent is None else o.parent: without.get(o.index) or GONE
-            for o in outcome.history.at(anomaly.witness)
+            for o in result.history.at(anomaly.witness)
             if o.index not in anomaly.context
         }
         step = rounds.ops_step(schedule)
@@ -111,7 +112,7 @@ class Attempts:
 def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) -> Shrunk:
     """Shrinks the schedule as far as the budget allows. After an interrupt, returns the smallest failing schedule so far."""
     began = time.monotonic()
-    schedule = source.paced(settings.world)
+    schedule = source.prepare(settings.world)
     shrunk, rate = Shrunk(schedule=schedule, attempts=0), confidence.Rate()
     interrupted = False
     with screen.line() as show:
@@ -126,18 +127,18 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
                     if rate.times and time.monotonic() - began >= budget_s:
                         break
                     rate = rate.after(attempts.once(shrunk.schedule, complete=True))
-                    if rate.matched and settings.world in REPEATABLE:
+                    if rate.matched and attempts.is_deterministic:
                         break
         except KeyboardInterrupt:
             interrupted = True
     # A regression test makes a complete run. If such a run does not fail in the emulated machine, the test would always
     # pass.
-    always_passes = settings.world in REPEATABLE and rate.times and not rate.matched
+    always_passes = attempts.is_deterministic and rate.times and not rate.matched
     return msgspec.structs.replace(
         shrunk,
         attempts=attempts.count,
         interrupted=interrupted or shrunk.interrupted,
-        outcome=None if always_passes else attempts.outcome_of(shrunk.schedule),
+        result=None if always_passes else attempts.result_of(shrunk.schedule),
         failure=wanted,
         rate=rate,
         why=f"it failed in none of {attempts.count} attempts in {time.monotonic() - began:.0f} s",
@@ -146,7 +147,7 @@ def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) 
 
 def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: float) -> Schedule | None:
     """Returns a small part of the schedule that fails on its own, or None if no part failed before the time `until`."""
-    repeats = attempts.settings.world in REPEATABLE
+    repeats = attempts.is_deterministic
     parts = list(_parts(schedule, source.anomaly(attempts.wanted), repeats=repeats))
     for fewer in parts * (1 if repeats else TURNS):
         if attempts.count and time.monotonic() > until:
@@ -219,7 +220,7 @@ def _minimiser(attempts: Attempts, start: Schedule, total: int, until: float) ->
                 return Judged(False, otherwise)
         left = max(0.0, until - time.monotonic())
         attempts.doing = f"{len(candidate.events)} of {total} operations and faults (best: {len(minimiser.best.events)}); {left:.0f} s left"
-        times = 1 if attempts.settings.world in REPEATABLE else confidence.attempts_needed(rate.likely)
+        times = 1 if attempts.is_deterministic else confidence.attempts_needed(rate.likely)
         for missed in range(times):
             if missed and time.monotonic() > until:
                 break

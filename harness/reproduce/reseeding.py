@@ -12,8 +12,9 @@ from collections.abc import Callable
 import msgspec
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.config.settings import REPEATABLE, SEED_MAX, Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import SEED_MAX, Settings
+from sunder.harness.judging.result import Result
 from sunder.nemeses.schedule import Schedule
 
 
@@ -23,7 +24,7 @@ def variant(schedule: Schedule, world: str, number: int) -> Schedule:
     Only attempts in the simulator get different seeds, because the delays of messages depend on the seed only there.
     """
     seed = (schedule.seed + number) % (SEED_MAX + 1)
-    return msgspec.structs.replace(schedule, seed=seed) if world == "sim" else schedule
+    return msgspec.structs.replace(schedule, seed=seed) if find_world(world).simulated else schedule
 
 
 def branch(settings: Settings, seconds: float, seed: int) -> Settings:
@@ -41,17 +42,17 @@ class RareMoments:
         self._known: set[tuple[str, str, str]] = set()
 
     def failing_branch(
-        self, settings: Settings, outcome: Outcome, count: int, execute: Callable[[Settings], Outcome]
-    ) -> tuple[Settings, Outcome] | None:
+        self, settings: Settings, result: Result, count: int, execute: Callable[[Settings], Result]
+    ) -> tuple[Settings, Result] | None:
         """Runs up to `count` branches of a run. Returns the first one that is invalid, with its settings.
 
         Returns None if no branch is invalid, if the run itself is not valid or shows no new error, or if its world
         cannot repeat it.
         """
-        if not count or outcome.verdict is not Valid.VALID or settings.world not in REPEATABLE:
+        if not count or result.verdict is not Valid.VALID or not find_world(settings.world).deterministic:
             return None
         new: list[float] = []
-        for operation in outcome.history.client:
+        for operation in result.history.client:
             done = operation.complete
             if done is None or not done.error:
                 continue

@@ -5,7 +5,7 @@ from itertools import pairwise
 import msgspec
 
 from sunder.checkers.models import MODELS
-from sunder.harness.config.settings import REPEATABLE
+from sunder.harness.config.registry import find_world
 from sunder.harness.core.cluster.connection import EMPTY_AT_FIRST, with_suffix
 from sunder.nemeses.schedule import Schedule, TimedOp
 
@@ -33,7 +33,7 @@ def repeated(schedule: Schedule, world: str) -> Schedule:
     """
     ops = sorted(schedule.ops, key=lambda o: (o.time, o.order))
     may_rename = schedule.workload in EMPTY_AT_FIRST or schedule.workload in MODELS
-    if world in REPEATABLE or schedule.faults or not ops or not may_rename:
+    if find_world(world).deterministic or schedule.faults or not ops or not may_rename:
         return schedule
     if any(o.key is None and o.f != "txn" for o in ops):
         return schedule

@@ -16,10 +16,9 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.core.outcome import Outcome
 from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.regression import Failure
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import Disruption, Rollback
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
@@ -61,7 +60,7 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     needed: tuple[Needed, ...] = ()
     """The events that the failure needs, as far as this was tested by removing each of them."""
     interrupted: bool = False
-    outcome: Outcome | None = None
+    result: Result | None = None
     """The result of a complete run in which the schedule failed. None if there was no such run."""
     failure: Failure = ("", "", None)
     rate: Rate = Rate()

@@ -4,22 +4,17 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from sunder.harness.common import screen
 from sunder.harness.config import configuration
-from sunder.harness.config.registry import DATABASES, fitting
-from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.config.registry import DATABASES, find_world, fitting
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import in_simulator, inputs, on_nodes
-from sunder.harness.reproduce.regression import Failure
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.harness.worlds.simulator.world import needs_real_nodes
-
-WHERE = {
-    "sim": "in the simulator",
-    "docker": "in containers",
-    "ssh": "on hosts over SSH",
-    "vm": "in the emulated machine",
-    "kubernetes": "in the pods",
-}
+from sunder.harness.results.recording import Recording
+from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 
 
 def shrink(
@@ -38,17 +33,29 @@ def shrink(
     further attempt starts.
     """
     end = time.monotonic() + budget_seconds
-    if world in (None, "sim") and not needs_real_nodes(DATABASES[source.settings.system]):
+    last = world or source.settings.world
+    first = last if world or find_world(last).simulated else Simulator.name
+    if find_world(first).simulated and (
+        first == last or not needs_real_nodes(DATABASES[source.settings.system])
+    ):
         # Leave out options that the simulator does not have, such as `upgrade_to`.
         given = configuration.read(own).get("options", ())
-        here = {"runs": own.get("runs"), "options": dict(fitting(given, source.settings.system, "sim"))}
-        settings = inputs.settings_in(source, "sim", here)
+        here = {"runs": own.get("runs"), "options": dict(fitting(given, source.settings.system, first))}
+        settings = inputs.settings_in(source, first, here)
         shrunk = in_simulator.shrink(source, settings, wanted, budget_seconds)
-        if shrunk.outcome is not None or shrunk.interrupted or "sim" in (world, source.settings.world):
+        if shrunk.result is not None or shrunk.interrupted or first == last:
             return settings, shrunk
         screen.note(f"the simulator does not show the failure: {shrunk.why}")
-    settings = inputs.settings_in(source, world or source.settings.world, own)
-    rare = "" if settings.world in REPEATABLE else "; the failure may not appear in every attempt"
+    settings = inputs.settings_in(source, last, own)
+    rare = "" if find_world(last).deterministic else "; the failure may not appear in every attempt"
     left_seconds = max(1.0, end - time.monotonic())
-    screen.note(f"shrinking {WHERE[settings.world]} for at most {left_seconds:.0f} s{rare}")
+    screen.note(f"shrinking {find_world(last).where} for at most {left_seconds:.0f} s{rare}")
     return settings, on_nodes.shrink(source, settings, wanted[0], left_seconds)
+
+
+def save(source: inputs.Input, settings: Settings, result: Result) -> Recording:
+    """Writes the run folder of a shrunk run. `source` is the original run."""
+    recording = Recording.begin(msgspec.structs.replace(settings, seed=result.seed), repeats="small")
+    recording.environment["shrunk_from"] = source.name
+    recording.save_all(result)
+    return recording

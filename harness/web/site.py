@@ -26,10 +26,11 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.report import lists, results
-from sunder.harness.report.markup import Markup, el, join
-from sunder.harness.report.parts import command_box
-from sunder.harness.report.wording import mapping
+from sunder.harness.results import run_folder
+from sunder.harness.results.report import lists
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import command_box
+from sunder.harness.results.wording import mapping
 from sunder.history import limits
 
 HEADERS = {
@@ -233,17 +234,17 @@ def read(root: Path, path: str) -> dict[str, Any]:
     started = when(path) or read_change_time(folder)
     row: dict[str, Any] = {"id": path, "href": quote(f"{path}/"), "run": path, "started": started}
     try:
-        saved = results.read_run(folder)
+        saved = run_folder.read_run(folder)
     except UsageError as problem:
         return row | {"verdict": BROKEN, "result": str(problem)}
-    found = saved.results
+    found = saved.result
     row |= {
         "verdict": found.verdict if found else UNFINISHED,
         "result": found.message.removeprefix(f"{found.verdict}: ") if found else NO_VERDICT,
         "seconds": saved.environment.get("duration_seconds"),
         "revision": saved.environment.get("revision"),
         "fingerprint": found.fingerprints if found else None,
-        "checkers": [f"{v.checker} {v.valid}" for v in found.results] if found else None,
+        "checkers": [f"{v.checker} {v.valid}" for v in found.checks] if found else None,
     }
     if (folder / run_files.REPORT).is_file():
         row["href"] += run_files.REPORT

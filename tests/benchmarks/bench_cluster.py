@@ -30,7 +30,7 @@ from sunder.harness.campaign import batch, config  # noqa: E402
 from sunder.harness.campaign import dask as cluster  # noqa: E402
 from sunder.harness.campaign import scheduler as schedulers  # noqa: E402
 from sunder.harness.campaign.campaign import Campaign  # noqa: E402
-from sunder.harness.campaign.jobs import Job, JobResult  # noqa: E402
+from sunder.harness.campaign.jobs import FinishedJob, Job  # noqa: E402
 from sunder.harness.campaign.outcomes.database import Outcomes  # noqa: E402
 from sunder.harness.campaign.pool import Pool, run_jobs  # noqa: E402
 from sunder.harness.campaign.queue import Queue  # noqa: E402
@@ -64,7 +64,7 @@ class Way(msgspec.Struct, frozen=True):
     """One way to run jobs. `dask` lists the processes of Dask, if it is used."""
 
     name: str
-    run: Callable[[list[Job]], Iterable[JobResult]]
+    run: Callable[[list[Job]], Iterable[FinishedJob]]
     dask: list[subprocess.Popen[bytes]] = []
     run_jobs: RunJobs = run_jobs
 
@@ -121,7 +121,7 @@ def ways(stack: ExitStack, folder: Path) -> Iterator[Way]:
     for count in (1, 2):
         pool = stack.enter_context(closing(Pool(queue=Queue(), size=count, **how)))
 
-        def local(these: list[Job], pool: Pool = pool) -> Iterator[JobResult]:
+        def local(these: list[Job], pool: Pool = pool) -> Iterator[FinishedJob]:
             pool.queue = Queue(these)
             return pool.results()
 

@@ -7,9 +7,10 @@ import pytest
 
 from sunder.checkers.registry import run_checker
 from sunder.checkers.verdict import Valid, Verdict
+from sunder.harness.judging import failure_names
+from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.report import results
-from sunder.harness.report.page import render
+from sunder.harness.results.report.page import render
 from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
@@ -169,7 +170,7 @@ def test_a_malformed_observation_proves_nothing() -> None:
 def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> None:
     def fingerprints(history: History) -> tuple[str, ...]:
         unavailable = Verdict(checker="availability", valid=Valid.INVALID)
-        return results.fingerprints(history.header, [*verdicts(history), unavailable])
+        return failure_names.fingerprints(history.header, [*verdicts(history), unavailable])
 
     first = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
     other_node = run([ended(7, node="n2")], [logged(7, "panic: no member 51c3", origin="ring.Own")])
@@ -181,7 +182,7 @@ def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> 
 
 def test_the_headline_of_the_report_names_the_panic_and_its_frame() -> None:
     history = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
-    page = render(history, results.build_results(history.header, judge(history)), {}, title="db", command="")
+    page = render(history, build_result(judge(history), history), {}, title="db", command="")
     assert "panic: no member 8e9e (ring.Own)" in page.partition("<h1>")[2].partition("</h1>")[0]
 
 

@@ -36,7 +36,12 @@ def open_ones(family: str, *steps: Step, world: str = "docker", written: bool = 
         time = number * 3_000_000_000
         events += [Op(process, "invoke", f, None, about, meta=meta, time=time)]
         events += [Op(process, "ok", f, None, seen, time=time)]
-    header = Header(world=world, families=(family,), config={"faults": "mine" * written})
+    header = Header(
+        world=world,
+        restarts_nodes=world == "kubernetes",
+        families=(family,),
+        config={"faults": "mine" * written},
+    )
     return {p.obligation: p.text for p in Faults().check(History(header, events)).proofs if not p.is_met}
 
 

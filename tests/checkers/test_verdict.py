@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Findings, conclude
-from sunder.harness.report.explanation import kinds_found
+from sunder.harness.results.explanation import kinds_found
 from sunder.history.history import History
 from sunder.history.op import Header
 

@@ -34,10 +34,10 @@ def check_is_found(name: str, **settings: Any) -> None:
     told: list[str] = []
     with closing(run_jobs([Job(resolve({**settings, "seed": seed})) for seed in SEEDS], 1)) as results:
         for result in results:
-            told.append(result.answer.message)
-            assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
+            told.append(result.result.message)
+            assert result.verdict is not Valid.HARNESS_ERROR, result.result.error
             if result.verdict is Valid.INVALID:
-                seen = {fingerprint.split("/")[0] for fingerprint in result.answer.fingerprints}
+                seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
                 assert seen & set(MUTANTS[name].seen_by), told
                 return
     pytest.fail(f"{name} was not found: {told}")
@@ -71,7 +71,7 @@ def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
 )
 def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any]) -> None:
     (result,) = run_jobs([Job(resolve({"world": "docker", "seed": 1, **settings}))], 1)
-    assert result.verdict is Valid.VALID, result.answer.message
+    assert result.verdict is Valid.VALID, result.result.message
 
 
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:

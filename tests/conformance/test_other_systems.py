@@ -13,7 +13,7 @@ from sunder.checkers.verdict import Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Result
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow]
 
@@ -33,13 +33,13 @@ def image() -> None:
     node_image()
 
 
-def outcome(system: str, workload: str, **more: Any) -> Outcome:
+def outcome(system: str, workload: str, **more: Any) -> Result:
     said = {"system": system, "world": "docker", "workload": workload, "nodes": 3, "seed": 1}
     return run_settings(resolve({**said, "time": "12s", "recovery-time": "5s", **more}))
 
 
-def of(outcome: Outcome, checker: str) -> Verdict:
-    return next(v for v in outcome.verdicts if v.checker == checker)
+def of(outcome: Result, checker: str) -> Verdict:
+    return next(v for v in outcome.checks if v.checker == checker)
 
 
 def test_etcd_is_linearizable_under_partitions_kills_and_pauses() -> None:

@@ -12,14 +12,14 @@ from containers import node_image
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Result
 from sunder.history.history import Operation
 
 WORLDS = ["sim", pytest.param("docker", marks=pytest.mark.docker)]
 DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 
-def execute(world: str, folder: Path, **more: Any) -> Outcome:
+def execute(world: str, folder: Path, **more: Any) -> Result:
     if world == "docker":
         node_image()
     said = {"world": world, "workload": "register", "time": "10s", "rate": 50, "seed": 5}

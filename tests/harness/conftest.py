@@ -8,14 +8,20 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 import fake_runner
 import pytest
 
 from sunder.harness.campaign import scheduler
 from sunder.harness.cli.main import call
-from sunder.harness.config import build, plugins
+from sunder.harness.config import plugins
+from sunder.harness.config.objects import make_settings
+from sunder.harness.core import runner
+from sunder.harness.core.test import Test
 from sunder.harness.judging import verdicts
+from sunder.harness.judging.result import Result
+from sunder.harness.reproduce import determinism
 
 
 @pytest.fixture
@@ -30,7 +36,11 @@ def alone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def fake(alone: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    monkeypatch.setattr(build, "run_settings", fake_runner.run)
+    def run(test: Test, **more: Any) -> Result:
+        return fake_runner.run(make_settings(test), test.schedule, **more)
+
+    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(determinism, "confirm_failure", lambda _test, result: result)  # it would run for real
     monkeypatch.setattr(verdicts, "judge", fake_runner.judge)
     return fake_runner
 

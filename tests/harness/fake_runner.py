@@ -14,10 +14,10 @@ import msgspec
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
-from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS
 
@@ -37,29 +37,13 @@ ADDRESSES = {"n1": "http://172.30.0.2:8000"}
 """The addresses of the nodes that `--leave-running` keeps."""
 
 
-class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    verdict: Valid
-    message: str
-    verdicts: list[Verdict]
-    obligations: tuple[()] = ()
-    history: History
-    journal: bytes
-    schedule: Schedule
-    logs: dict[str, str]
-    environment: dict[str, Any]
-    seed: int
-    duration_seconds: float
-    trace: str | None = None
-    situations: dict[str, bool] = {}
-
-
 def run(
     settings: Settings,
     schedule: Schedule | None = None,
     *,
     folder: Path | None = None,
     progress: Callable[[Any], None] | None = None,
-) -> Outcome:
+) -> Result:
     if schedule is not None:
         settings = msgspec.structs.replace(settings, seed=schedule.seed)
     assert settings.seed is not None
@@ -92,17 +76,12 @@ def run(
         )
         verdict, message = Valid.HARNESS_ERROR, f"harness-error: harness: {problem.reason}"
         verdicts = [*verdicts, problem]
-    return Outcome(
-        verdict=verdict,
-        message=message,
-        verdicts=verdicts,
-        history=history,
-        journal=content,
-        schedule=schedules.Schedule.from_history(history),
-        logs={"n1": "started\n"},
-        environment={"mechanisms": {}, **({"addresses": ADDRESSES} if settings.leave_running else {})},
-        seed=settings.seed,
-        duration_seconds=0.25,
+    environment = {"mechanisms": {}, **({"addresses": ADDRESSES} if settings.leave_running else {})}
+    return build_result(
+        Decision(verdict=verdict, message=message, checks=tuple(verdicts)),
+        history,
+        recorded=Recorded(journal=content, logs={"n1": "started\n"}, environment=environment),
+        seconds=0.25,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sample_runs
 
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
-from sunder.harness.report.page import render
+from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 

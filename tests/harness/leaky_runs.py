@@ -13,7 +13,7 @@ from sim_toy import SECOND, Toy, ask, play, world
 
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Recorded, Result
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.nemeses.schedule import Schedule
@@ -54,7 +54,7 @@ LOUD = "a checker says it in another order"
 NOTED = "the history holds the time"
 
 
-def execute(settings: Settings, folder: Path | None = None) -> Outcome:
+def execute(settings: Settings, folder: Path | None = None) -> Result:
     """Simulates a run whose result depends on more than its seed. The setting `workload` or the environment variable
     LEAK names the cause."""
     chosen = settings.workload != Settings().workload
@@ -100,16 +100,12 @@ def execute(settings: Settings, folder: Path | None = None) -> Outcome:
     sink = MemoryJournal(Header(name=str(time.time()) if leak == NOTED else leak, seed=seed))
     said = strings() if leak == LOUD else ""
     verdict = Verdict(checker="lost_writes", valid=Valid.VALID, evidence={"said": said})
-    return Outcome(
+    return Result(
         verdict=Valid.VALID,
         message="valid: said the toy",
-        verdicts=[verdict],
+        checks=(verdict,),
         history=read_journal(sink.bytes()),
-        journal=sink.bytes(),
-        schedule=Schedule(),
-        logs=w.logs(),
-        environment={},
+        recorded=Recorded(journal=sink.bytes(), logs=w.logs(), trace=w.trace.hash),
+        repeated=Schedule(),
         seed=seed,
-        duration_seconds=0.0,
-        trace=w.trace.hash,
     )

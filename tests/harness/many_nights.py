@@ -11,10 +11,10 @@ from many_runs import BEGAN
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Outcomes
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Result
 
 CLEAN = (Settings(workload="cart"), Settings(workload="register", world="docker"))
 PLANTED = (Settings(mutant="no-dots"), Settings(mutant="hint-pop-first"))
@@ -58,17 +58,17 @@ def night(
             assert s.seed is not None
             plain = Told(verdict=Valid.INVALID if s.mutant and s.seed == 2 else Valid.VALID)
             t = (told or {}).get((s.mutant or s.workload, s.seed), plain)
-            answer = Answer(
+            answer = Result(
                 verdict=t.verdict,
                 message=t.message or f"{t.verdict}, as expected",
                 fingerprints=t.fingerprints,
                 seconds=s.seed / 10,
                 events=1_000 * s.seed,
-                folder=t.folder,
+                path=t.folder,
                 error=t.error,
                 again=t.again,
             )
-            outcomes.record(begun, JobResult(job, answer, t.attempts))
+            outcomes.record(begun, FinishedJob(job, answer, t.attempts))
         if finished:
             outcomes.finish(begun, f"{began + timedelta(minutes=10):%Y-%m-%dT%H:%M:%SZ}")
         return begun.id

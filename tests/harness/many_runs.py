@@ -8,8 +8,8 @@ from pathlib import Path
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording
+from sunder.harness.judging.result import Result
+from sunder.harness.results.recording import Recording
 
 BEGAN = datetime(2026, 11, 1, tzinfo=UTC)
 
@@ -33,12 +33,12 @@ def one(
     settings = Settings(**{"seed": number, "runs": str(runs), **said})  # pyright: ignore[reportArgumentType]  tests say what they like
     folder = runs / settings.title / f"{BEGAN + timedelta(minutes=number):%Y%m%dT%H%M%SZ}-{settings.seed}"
     folder.mkdir(parents=True)
-    found = results.Results(
+    found = Result(
         verdict=verdict,
         message=message or f"{verdict}: run {number}",
         seed=settings.seed or 0,
         fingerprints=fingerprints,
-        results=checks,
+        checks=checks,
         error=error,
     )
     Recording(folder, settings, {"revision": revision, "duration_seconds": seconds}).conclude(found)

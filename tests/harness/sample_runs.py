@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.obligations import decide
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
-from sunder.harness.report.results import Results
+from sunder.harness.judging.result import Result
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op, Process
 
@@ -343,8 +343,8 @@ def verdicts(*anomalies: Anomaly) -> list[Verdict]:
     ]
 
 
-def results(*found: Verdict, verdict: str = "", message: str = "") -> Results:
+def results(*found: Verdict, verdict: str = "", message: str = "") -> Result:
     worst = Valid(verdict) if verdict else decide((), found).verdict
     said = next((v for v in found if v.judged and v.valid is worst and v.reason), None)
     reason = f"{said.checker}: {said.reason}" if said else "all checks passed"
-    return Results(verdict=worst, message=message or f"{worst}: {reason}", seed=7, results=found)
+    return Result(verdict=worst, message=message or f"{worst}: {reason}", seed=7, checks=found)

@@ -15,7 +15,7 @@ import msgspec
 from sunder.checkers import verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Result
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import versions
 from sunder.workloads.body import id_of
@@ -38,13 +38,13 @@ class Truth(msgspec.Struct, frozen=True, kw_only=True):
         assert sorted(self.told) == sorted(set(self.lost) - set(self.undecided)), self
 
 
-def execute(settings: Settings, folder: None) -> Outcome:
+def execute(settings: Settings, folder: None) -> Result:
     """Runs a job for a campaign. The outcome's field `message` contains a `Truth` as JSON."""
     outcome, truth = compared(settings)
     return msgspec.structs.replace(outcome, message=msgspec.json.encode(truth).decode())
 
 
-def compared(settings: Settings) -> tuple[Outcome, Truth]:
+def compared(settings: Settings) -> tuple[Result, Truth]:
     assert settings.seed is not None
     if settings.system != "dynamo":  # `lost_writes` judges only the built-in store
         return run_settings(settings), Truth(acknowledged=0, lost=[], told=[], undecided=[])
@@ -62,8 +62,8 @@ def compared(settings: Settings) -> tuple[Outcome, Truth]:
         outcome = run_settings(settings)
         assert looks, outcome.message
         [left] = looks
-        [found] = [each for each in outcome.verdicts if each.checker == "lost_writes"]
-    lines = [msgspec.json.decode(line) for line in outcome.journal.splitlines()[1:]]
+        [found] = [each for each in outcome.checks if each.checker == "lost_writes"]
+    lines = [msgspec.json.decode(line) for line in outcome.recorded.journal.splitlines()[1:]]
     acknowledged, lost, keys = _lost(lines, left, skewed="clock" in settings.nemesis)
     doubtful = found.evidence["undecided"]
     truth = Truth(

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.cli.commands.smoke_test import Wrong, check_held_lock
 from sunder.harness.core.cluster.answers import CHANGES, RETURNS, checked
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.smoke_test import Wrong, check_held_lock
 
 STEPS = [("append", "k0", 1), ("r", "k0", None)]
 ARGUMENTS = {"txn": (STEPS,), "generate": (), "poll": ({"partition0": 0},), "balances": (["account0"],)}

@@ -16,20 +16,19 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import grouping, notes, small_runs, versions
+from sunder.harness.campaign import conclusion, grouping, notes, small_runs, versions
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Night, Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.commands import campaign as campaign_command
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve, written
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
@@ -346,7 +345,7 @@ class Nights:
                 (folder / run_files.SETTINGS).write_bytes(
                     msgspec.json.encode(written(resolve({"seed": seed})))
                 )
-            answer = Answer(
+            answer = Result(
                 verdict=Valid.UNKNOWN
                 if fingerprints is None
                 else Valid.INVALID
@@ -354,9 +353,9 @@ class Nights:
                 else Valid.VALID,
                 message="Lost: everything" if fingerprints else "not lost",
                 fingerprints=fingerprints or (),
-                folder=str(folder) if fingerprints else None,
+                path=str(folder) if fingerprints else None,
             )
-            self.outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
+            self.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
         grouping.group(self.outcomes, night, self.folder, Search(**search))
         grouping.group_alike(self.outcomes, night)  # as the command does before each summary
         return self.summary(night)
@@ -370,7 +369,7 @@ def small_run(folder: Path) -> None:
     folder.mkdir(parents=True)
     (folder / small_runs.TEST).write_text("")
     settings = resolve({"seed": 1})
-    found = results.Results(
+    found = Result(
         verdict=Valid.INVALID,
         message=f"{folder.name}: all of it",
         seed=1,
@@ -410,8 +409,8 @@ def test_a_bug_whose_small_run_was_removed_is_repeated_by_its_job(
 @pytest.mark.parametrize("run", ["/srv/theirs", "../theirs"])
 def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(nights: Nights, run: str) -> None:
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,))
-    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
+    answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,))
+    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
     nights.outcomes.assign(night, Bug(id=LOST, message="lost", run=run), nights.outcomes.findings(night))
     assert nights.outcomes.bugs(night)[LOST].run is None
 
@@ -483,19 +482,19 @@ def test_a_bug_is_found_behind_another_one(
 
     def run_jobs(
         queue: Queue, workers: int, *, runs: str, variables: Mapping[str, str], **_: object
-    ) -> Iterator[JobResult]:
+    ) -> Iterator[FinishedJob]:
         (tree,) = map(Path, variables.values())
         while job := queue.take(()):
             folder = Path(runs) / "cart" / f"again-{job[0].settings.seed}"
             if not (tree / "hint").exists() and (tree / "read").exists():
                 small_run(small_runs.folder_of(folder, hidden))
                 (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
-                answer = Answer(
-                    verdict=Valid.INVALID, message="lost", fingerprints=(hidden,), folder=str(folder)
+                answer = Result(
+                    verdict=Valid.INVALID, message="lost", fingerprints=(hidden,), path=str(folder)
                 )
             else:
-                answer = Answer(verdict=Valid.VALID, message="valid")
-            yield JobResult(job[0], answer)
+                answer = Result(verdict=Valid.VALID, message="valid")
+            yield FinishedJob(job[0], answer)
 
     monkeypatch.setattr(versions, "repeats", repeats)
     found = nights.run((LOST,), job, run_jobs=run_jobs)
@@ -508,13 +507,13 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nigh
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
     ran: list[Path] = []
 
-    def run_jobs(queue: Queue, workers: int, *, runs: str, **_: object) -> Iterator[JobResult]:
+    def run_jobs(queue: Queue, workers: int, *, runs: str, **_: object) -> Iterator[FinishedJob]:
         while job := queue.take(()):
             ran.append(folder := Path(runs) / "cart" / f"again-{len(ran)}")
             small_run(small_runs.folder_of(folder, LOST))
             (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
-            answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder=str(folder))
-            yield JobResult(job[0], answer)
+            answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path=str(folder))
+            yield FinishedJob(job[0], answer)
 
     assert named(nights.run((LOST,), run_jobs=run_jobs)) == {guilty: (1, True)}
     assert len(ran) == 1
@@ -529,10 +528,10 @@ def test_a_failure_that_could_not_be_shrunk_disappears_with_the_bug_that_caused_
     """A single job may pass by chance."""
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
 
-    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[JobResult]:
+    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[FinishedJob]:
         while job := queue.take(()):
             verdict = Valid.VALID if passes else Valid.UNKNOWN
-            yield JobResult(job[0], Answer(verdict=verdict, message=""))
+            yield FinishedJob(job[0], Result(verdict=verdict, message=""))
 
     found = named(nights.run(*[(LOST, UNSHRUNK)] * jobs, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if disappears else {guilty, UNSHRUNK})
@@ -544,9 +543,9 @@ def test_a_stack_trace_joins_a_guilty_commit_only_if_it_is_gone_without_it(
 ) -> None:
     guilty = repository.commit("Simplify hints", add="lost_writes-lost")
 
-    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[JobResult]:
+    def run_jobs(queue: Queue, workers: int, **_: object) -> Iterator[FinishedJob]:
         while job := queue.take(()):
-            yield JobResult(job[0], Answer(verdict=verdict, message=""))
+            yield FinishedJob(job[0], Result(verdict=verdict, message=""))
 
     found = named(nights.run(*[(LOST, TRACE)] * 3, run_jobs=run_jobs))
     assert found.keys() == ({guilty} if verdict is Valid.VALID else {guilty, TRACE})
@@ -597,7 +596,7 @@ def test_a_branch_fails_only_for_the_bugs_that_it_brought(repository: Repository
 def test_a_branch_is_compared_with_the_commit_where_it_began(
     repository: Repository, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(campaign_command, "top", lambda: repository.folder)
+    monkeypatch.setattr(conclusion, "top", lambda: repository.folder)
     begun = repository.git("rev-parse", "HEAD")
     repository.git("branch", "feature")
     repository.commit("Something else", add="other")
@@ -656,7 +655,7 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
 
     def run_jobs(
         queue: Queue, workers: int, *, variables: Mapping[str, str], runs: str = "", **_: object
-    ) -> Iterator[JobResult]:
+    ) -> Iterator[FinishedJob]:
         (tree,) = map(Path, variables.values())
         while taken := queue.take(()):
             settings = taken[0].settings
@@ -665,8 +664,8 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
                 small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
             verdict = Valid.INVALID if shown else Valid.VALID
-            yield JobResult(
-                taken[0], Answer(verdict=verdict, message="", fingerprints=shown, folder=str(folder))
+            yield FinishedJob(
+                taken[0], Result(verdict=verdict, message="", fingerprints=shown, path=str(folder))
             )
 
     return run_jobs
@@ -755,8 +754,8 @@ def test_a_damaged_small_run_does_not_cost_the_summary(
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     small_run(folder := small_runs.folder_of(nights.folder / "cart" / "1", LOST))
     (folder / file).write_text("{}")
-    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), folder="cart/1")
-    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
+    answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path="cart/1")
+    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
 
@@ -782,13 +781,13 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
     repository.commit("Merge clocks sooner", add="convergence-diverged")
     night = nights.outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
     small_run(nights.folder / "cart" / "1" / "convergence-diverged")
-    answer = Answer(
+    answer = Result(
         verdict=Valid.INVALID,
         message="invalid: lost_writes: Lost write: `put 7`; also invalid: convergence",
         fingerprints=("lost_writes/vanished", DIVERGED),
-        folder="cart/1",
+        path="cart/1",
     )
-    nights.outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
+    nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     [entry] = nights.summary(night).entries
     assert message.title(entry.bug) == "Lost write"
@@ -801,8 +800,8 @@ def test_failures_that_were_not_shrunk_join_the_usual_bug(repository: Repository
     for seed, (folder, fingerprints) in enumerate(
         [("cart/1", (LOST, DIVERGED)), (None, (LOST,)), (None, ("staleness/old/redis",))], 1
     ):
-        answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=folder)
-        nights.outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
+        answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, path=folder)
+        nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
     grouping.group(nights.outcomes, night, nights.folder)
     assert named(nights.summary(night)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
 

@@ -29,20 +29,21 @@ from sunder.harness.campaign import config, grouping, small_runs
 from sunder.harness.campaign import pool as jobs_of
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.config import Plan
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import junit, message, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
 from sunder.harness.campaign.pool import Worker, run_jobs
 from sunder.harness.campaign.small_runs import Shrinker
-from sunder.harness.campaign.worker import Answer, Request, work
+from sunder.harness.campaign.worker import Request, work
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.report import results
 from sunder.harness.reproduce import on_nodes
 from sunder.harness.reproduce.shrinking import Shrunk
+from sunder.harness.results import run_folder
 
 FAKE = "fake_runner:run"
 
@@ -60,7 +61,7 @@ def jobs(*seeds: int, **flags: Any) -> list[Job]:
     return [Job(resolve({**flags, "seed": seed})) for seed in seeds]
 
 
-def verdicts(results: list[JobResult]) -> dict[int | None, Valid]:
+def verdicts(results: list[FinishedJob]) -> dict[int | None, Valid]:
     return {r.job.settings.seed: r.verdict for r in results}
 
 
@@ -233,13 +234,13 @@ def test_a_job_that_always_crashes_is_a_harness_error_with_its_last_output() -> 
     assert verdicts(found) == {1: Valid.VALID, 2: Valid.VALID, 13: Valid.HARNESS_ERROR}
     crashed = next(r for r in found if r.job.settings.seed == 13)
     assert crashed.attempts == 2
-    assert "last words" in crashed.answer.error
+    assert "last words" in crashed.result.error
 
 
 def test_an_exception_is_a_harness_error_with_its_traceback() -> None:
     (broken,) = run_jobs(jobs(9), 1, execute=FAKE)
     assert broken.verdict is Valid.HARNESS_ERROR
-    assert "RuntimeError: the harness tripped" in broken.answer.error
+    assert "RuntimeError: the harness tripped" in broken.result.error
 
 
 @pytest.mark.slow
@@ -326,9 +327,9 @@ def test_a_missing_campaign_file_gets_a_suggestion(alone: Path) -> None:
 def test_latest_points_to_a_failure_without_a_planted_bug() -> None:
     p = plan(mutants=["none", "no-dots"], presets="quiet", seeds=[7, 8])
     run_night(p)
-    found = {results.read_run(path).settings.mutant for path in (p.folder / "quiet").iterdir()}
+    found = {run_folder.read_run(path).settings.mutant for path in (p.folder / "quiet").iterdir()}
     assert found == {None, "no-dots"}
-    assert results.read_run((p.folder / "latest").resolve()).settings.mutant is None
+    assert run_folder.read_run((p.folder / "latest").resolve()).settings.mutant is None
     green = plan(mutants=["no-dots"], presets="quiet", seeds=[7], name="green")
     run_night(green)
     assert not (green.folder / "latest").exists()
@@ -364,7 +365,7 @@ def test_a_failure_leaves_time_to_shrink_it_and_to_search_for_its_cause(
 ) -> None:
     seen: list[tuple[bool, bool]] = []
 
-    def run_jobs(*_: object, go_on: Any, is_late: Any, **_more: object) -> Generator[JobResult]:
+    def run_jobs(*_: object, go_on: Any, is_late: Any, **_more: object) -> Generator[FinishedJob]:
         for left_seconds in (5_000, 1_500, 500):
             night.end = time.monotonic() + left_seconds
             seen.append((go_on(), is_late()))
@@ -500,8 +501,8 @@ def test_a_campaign_database_with_an_endless_view_is_refused(tmp_path: Path) -> 
 
 
 def record(outcomes: Outcomes, night: Any, job: Job, verdict: Valid, *fingerprints: str) -> None:
-    answer = Answer(verdict=verdict, message=f"it is {verdict}", fingerprints=fingerprints)
-    outcomes.record(night, JobResult(job, answer))
+    answer = Result(verdict=verdict, message=f"it is {verdict}", fingerprints=fingerprints)
+    outcomes.record(night, FinishedJob(job, answer))
 
 
 @pytest.mark.parametrize(
@@ -680,8 +681,8 @@ def test_an_altered_database_is_refused_in_one_sentence(table: str, column: str,
 def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> None:
     with closing(Outcomes(Path("saved.sqlite"))) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", "aaa", 1)
-        answer = Answer(verdict=Valid.INVALID, message="lost")
-        outcomes.record(night, JobResult(Job(resolve({"seed": 1})), answer))
+        answer = Result(verdict=Valid.INVALID, message="lost")
+        outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
         grouping.group_alike(outcomes, night)
         outcomes.connection.execute(damage)
     Path("runs/night").mkdir(parents=True)
@@ -722,7 +723,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
 def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
     stored: list[int] = []
 
-    def die(worker: Worker, settings: Settings, answer: Answer) -> list[Answer]:
+    def die(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
         with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
             stored.append(
                 database.execute("SELECT count(*) FROM result WHERE verdict = 'invalid'").fetchone()[0]
@@ -738,7 +739,7 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
 def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
-    def note(worker: Worker, settings: Settings, answer: Answer) -> list[Answer]:
+    def note(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
         left.append(answer.folder)
         return []
 
@@ -755,7 +756,7 @@ def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
 ) -> None:
     happened: list[Any] = []
 
-    def note(worker: Worker, settings: Settings, answer: Answer) -> list[Answer]:
+    def note(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
         happened.append("shrink")
         return []
 
@@ -783,8 +784,8 @@ def test_a_suggested_command_names_no_file_from_the_campaign_database(alone: Pat
     settings = Settings(world="ssh", hosts="runs/night/stranger.yaml", seed=7)
     with closing(Outcomes(folder / campaigns.DATABASE)) as outcomes:
         night = outcomes.begin("2026-12-22T01:00:00Z", "abc", 1)
-        answer = Answer(verdict=Valid.INVALID, message="invalid", fingerprints=("lost_writes/lost",))
-        outcomes.record(night, JobResult(Job(settings), answer))
+        answer = Result(verdict=Valid.INVALID, message="invalid", fingerprints=("lost_writes/lost",))
+        outcomes.record(night, FinishedJob(Job(settings), answer))
         grouping.group_alike(outcomes, night)
     told = printed(["bugs", "night.yaml"]).out
     assert "--world ssh --seed 7 --hosts FILE" in told

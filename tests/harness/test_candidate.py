@@ -9,14 +9,14 @@ from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import in_simulator
 from sunder.nemeses.schedule import Schedule
 
 SHORT = {"preset": "register", "time": "2s", "seed": 3}
 
 
-def clients_of(outcome: Outcome) -> list[tuple[object, ...]]:
+def clients_of(outcome: Result) -> list[tuple[object, ...]]:
     """The operations of clients, with their times and results."""
     return [
         (o.process, o.f, o.key, o.invoke.value, o.invoke.time, o.type, o.complete and o.complete.value)
@@ -59,6 +59,6 @@ def test_another_kind_or_another_key_is_not_the_same_failure(
     wanted = ("lost_writes", "vanished", "k1")
     assert in_simulator.difference(outcome, wanted) == in_simulator.GONE
     other = msgspec.structs.replace(
-        outcome.verdicts[0], valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, key=key, message="it is"),)
+        outcome.checks[0], valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, key=key, message="it is"),)
     )
-    assert in_simulator.difference(msgspec.structs.replace(outcome, verdicts=[other]), wanted) == said
+    assert in_simulator.difference(msgspec.structs.replace(outcome, checks=(other,)), wanted) == said

@@ -11,8 +11,8 @@ from commands import command, printed, python, refused
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import sources
-from sunder.harness.report.recording import create_folder
 from sunder.harness.reproduce import capsule, inputs
+from sunder.harness.results.recording import create_folder
 
 
 def test_a_capsule_is_judged_replayed_and_opened_like_its_run(calm: Path) -> None:
@@ -180,7 +180,7 @@ class Mine(sunder.Database):
 """
 
 BEGIN = """
-from sunder.harness.report.recording import Recording
+from sunder.harness.results.recording import Recording
 from sunder.harness.config import configuration, plugins
 Recording.begin(configuration.resolve({"system": plugins.system_in("mine.py"), "seed": 1}))
 """

@@ -30,7 +30,7 @@ from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import Variant
-from sunder.harness.report.recording import Recording
+from sunder.harness.results.recording import Recording
 
 pytestmark = pytest.mark.usefixtures("fake")
 

@@ -23,13 +23,14 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import batch, config, scheduler, versions
 from sunder.harness.campaign import dask as cluster
 from sunder.harness.campaign.campaign import Campaign
-from sunder.harness.campaign.jobs import Job, JobResult
-from sunder.harness.campaign.worker import Answer, Request
+from sunder.harness.campaign.jobs import FinishedJob, Job
+from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import resolve
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.report import environment
 from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.results import environment
 
 FAKE, RUNNER = "fake_runner:run", scheduler.EXECUTE
 
@@ -44,7 +45,7 @@ def processes() -> Generator[None]:
         batch._end(worker)
 
 
-def answers(*seeds: int, seconds: float = 60.0) -> list[Answer]:
+def answers(*seeds: int, seconds: float = 60.0) -> list[Result]:
     """Runs the jobs as a Dask worker does."""
     requests = [Request(settings=resolve({"seed": seed}), runs="runs") for seed in seeds]
     reply = batch.run(environment.build(), FAKE, batch.pack(requests), seconds)
@@ -210,11 +211,10 @@ def campaign(address: str) -> subprocess.Popen[str]:
     )
 
 
-def ends(results: Iterator[JobResult]) -> dict[str, Any]:
+def ends(results: Iterator[FinishedJob]) -> dict[str, Any]:
     """The results of all jobs, without times, paths and attempts."""
     found = [
-        (r.job.key, (r.verdict, r.answer.message, r.answer.fingerprints, r.answer.events, r.answer.trace))
-        for r in results
+        (r.job.key, (r.verdict, r.result.message, r.result.fingerprints, r.events, r.trace)) for r in results
     ]
     assert len(found) == len(dict(found))
     return dict(found)
@@ -252,7 +252,7 @@ def test_every_job_has_one_outcome_although_workers_die_and_join(alone: Path, da
     assert sorted(path.name.rpartition("-")[2] for path in kept) == ["207", "7"]
     assert all((path / "report.html").is_file() for path in kept)
     with closing(Campaign(config.read(Path("night.yaml"), runs="here"), resume=False)) as local:
-        here = {r.job.settings.seed: (r.verdict, r.answer.message) for r in local.results()}
+        here = {r.job.settings.seed: (r.verdict, r.result.message) for r in local.results()}
     assert here == {seed: (verdict, message) for seed, (_, verdict, message, _) in told.items()}
 
 

@@ -23,8 +23,8 @@ from sunder.harness.compare.page import page as render
 from sunder.harness.compare.picture import picture
 from sunder.harness.config import plugins
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording
+from sunder.harness.judging.result import Result
+from sunder.harness.results.recording import Recording
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -291,7 +291,7 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
-    found = results.Results(verdict=Valid.VALID, message="valid", seed=1, results=())
+    found = Result(verdict=Valid.VALID, message="valid", seed=1, checks=())
     recording = Recording.begin(settings)
     recording.environment["plugins"] = {"dynamo.py": "old"}
     recording.conclude(found)
@@ -313,7 +313,7 @@ def test_a_comparison_begins_without_runs(tmp_path: Path) -> None:
 )
 def test_a_damaged_run_is_not_measured(name: str, content: bytes, tmp_path: Path) -> None:
     settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
-    found = results.Results(verdict=Valid.VALID, message="valid", seed=1, results=())
+    found = Result(verdict=Valid.VALID, message="valid", seed=1, checks=())
     recording = Recording.begin(settings)
     recording.conclude(found)
     (recording.folder / name).write_bytes(content)

@@ -19,7 +19,7 @@ from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.phases.final_reads import read_final_state
 from sunder.harness.core.phases.recovery import recover
 from sunder.harness.core.session import open_session
-from sunder.harness.report import agreement
+from sunder.harness.results.report import agreement
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder

@@ -256,7 +256,7 @@ def test_the_history_ends_with_the_errors_of_the_logs() -> None:
     [look] = outcome.history.select_observations("logs")
     assert look.end == len(outcome.history) - 1
     assert look.value == {node: [] for node in outcome.history.header.nodes}
-    [judged] = [v for v in outcome.verdicts if v.checker == "logs"]
+    [judged] = [v for v in outcome.checks if v.checker == "logs"]
     assert (judged.valid, judged.judged) == ("valid", True)
 
 
@@ -268,4 +268,4 @@ def test_a_bug_that_only_the_log_shows_is_found() -> None:
 
     job = Job(resolve({"mutant": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
     [result] = list(run_jobs([job], 1))
-    assert [f.split("/")[:2] for f in result.answer.fingerprints] == [["logs", "traceback"]]
+    assert [f.split("/")[:2] for f in result.result.fingerprints] == [["logs", "traceback"]]

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from sunder.checkers.registry import check_all
-from sunder.harness.report.charts import cycle_diagram
+from sunder.harness.results.report.charts import cycle_diagram
 from sunder.history.op import Header
 from sunder.history.text import parse
 

@@ -108,8 +108,8 @@ def test_a_valid_job_that_does_not_repeat_is_a_harness_error(second: SecondProce
 def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess) -> None:
     settings = Settings(workload="uuid4", seed=1)
     outcome = execute(settings)
-    red = msgspec.structs.replace(outcome.verdicts[0], valid=Valid.INVALID, reason="a write is lost")
-    outcome = msgspec.structs.replace(outcome, verdict=Valid.INVALID, verdicts=[red])
+    red = msgspec.structs.replace(outcome.checks[0], valid=Valid.INVALID, reason="a write is lost")
+    outcome = msgspec.structs.replace(outcome, verdict=Valid.INVALID, checks=(red,))
     marked = add_verdict(outcome, second.compare(execute(settings), settings))
     assert marked.verdict is Valid.INVALID
     assert marked.message.endswith(

@@ -80,7 +80,7 @@ def test_lost_writes_of_an_unrestricted_run_are_counted_but_not_invalid() -> Non
                 }
             )
         )
-        losses = next(v for v in outcome.verdicts if v.checker == "lost_writes")
+        losses = next(v for v in outcome.checks if v.checker == "lost_writes")
         assert not losses.judged
         lost += losses.evidence["lost_total"]
     assert lost > 0

@@ -37,7 +37,9 @@ def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
     outcome = run_settings(told, folder=tmp_path)
     assert outcome.verdict is Valid.VALID, outcome.message
-    assert {node for node, log in outcome.logs.items() if "serving as another version" in log} == {"n4"}
+    assert {node for node, log in outcome.recorded.logs.items() if "serving as another version" in log} == {
+        "n4"
+    }
 
 
 def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> None:
@@ -49,9 +51,15 @@ def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> 
     told = resolve({**SAID, "faults": faults, "options": {"upgrade_to": another(tmp_path / "other")}})
     outcome = run_settings(told, folder=tmp_path)
     assert outcome.verdict is Valid.VALID, outcome.message
-    assert {n for n, log in outcome.logs.items() if "serving as another version" in log} == {"n1", "n2", "n3"}
-    assert outcome.logs["n1"].count("serving as another version") == 2  # n1 was killed, so it started twice
-    assert outcome.logs["n1"].index("serving: start number 1") < outcome.logs["n1"].index(
+    assert {n for n, log in outcome.recorded.logs.items() if "serving as another version" in log} == {
+        "n1",
+        "n2",
+        "n3",
+    }
+    assert (
+        outcome.recorded.logs["n1"].count("serving as another version") == 2
+    )  # n1 was killed, so it started twice
+    assert outcome.recorded.logs["n1"].index("serving: start number 1") < outcome.recorded.logs["n1"].index(
         "another version: start number 2"
     )
     upgrades = [o for o in outcome.history.nemesis if o.invoke.value.get("upgraded")]

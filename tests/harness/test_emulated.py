@@ -38,11 +38,12 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import open_session
-from sunder.harness.report.recording import Recording
-from sunder.harness.reproduce import regression
+from sunder.harness.judging.result import Recorded
+from sunder.harness.reproduce import regression, replaying
 from sunder.harness.reproduce.reseeding import branch
+from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.vm import build, doctor, images, machine, recordings, saved
 from sunder.harness.worlds.vm import requests as emulated
@@ -99,8 +100,8 @@ def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPat
     answering(monkeypatch, recorded)
     seen: list[Progress] = []
     outcome = run_settings(ETCD, progress=seen.append)
-    assert (outcome.verdict, outcome.journal) == (simulated.verdict, simulated.journal)
-    assert outcome.logs == {"n1": "ready"}
+    assert (outcome.verdict, outcome.recorded.journal) == (simulated.verdict, simulated.journal)
+    assert outcome.recorded.logs == {"n1": "ready"}
     assert [progress.ok for progress in seen] == [8]
 
 
@@ -260,7 +261,7 @@ def test_a_regression_test_repeats_exactly_the_schedule_that_failed(monkeypatch:
     ops = (TimedOp(0, 0, "put", "k0", 1), TimedOp(1_000_000, 0, "get", "k0", order=1))
     schedule = schedule_of(ETCD, *ops, keys=("k0",))
     with pytest.raises(UsageError, match="none"):
-        regression.replay(msgspec.to_builtins(schedule), world="vm")
+        regression.replay_in_test(msgspec.to_builtins(schedule), world="vm")
     request = msgspec.msgpack.decode(requests[0][1], type=emulated.Request)
     assert len(schedules.load_schedule(request.schedule).ops) == len(ops)
 
@@ -464,7 +465,7 @@ def test_a_program_in_containers_repeats_its_run_exactly(
     assert first.verdict in (Valid.VALID, Valid.INVALID), first.message  # this program may lose an addition
     assert first.history.header.nodes == ("counter1", "counter2")
     assert any(operation.f == "kill" for operation in first.history.nemesis)
-    assert first.journal == second.journal
+    assert first.recorded.journal == second.recorded.journal
 
 
 @pytest.mark.systems  # building the machine takes some minutes
@@ -474,7 +475,7 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
     first, second = run_settings(ETCD), run_settings(ETCD)
     assert first.verdict is Valid.VALID, first.message
     assert any(operation.f == "kill" for operation in first.history.nemesis)
-    assert first.journal == second.journal
+    assert first.recorded.journal == second.recorded.journal
     # Start the nodes again, and pause the machine during the run. Neither may change the history.
     for part in (saved.ENGINE, machine.KERNEL):
         for found in saved.CACHE.glob(f"*/{part}"):
@@ -482,9 +483,9 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
             (tmp_path / found.parent.name / part).symlink_to(found)
     monkeypatch.setattr(saved, "CACHE", tmp_path)
     other = run_settings(branch(ETCD, 2, 8))
-    begin = other.journal[: len(other.journal) // 4]
-    assert begin in first.journal
-    assert other.journal != first.journal
+    begin = other.recorded.journal[: len(other.recorded.journal) // 4]
+    assert begin in first.recorded.journal
+    assert other.recorded.journal != first.recorded.journal
 
 
 RACY = """
@@ -544,7 +545,7 @@ def test_a_seed_repeats_a_race_between_two_threads(at_home: Path) -> None:
         if first.verdict is Valid.INVALID:
             break
     assert first.verdict is Valid.INVALID, "ten seeds have not shown the race"
-    assert first.journal == run_settings(settings).journal
+    assert first.recorded.journal == run_settings(settings).journal
 
 
 FAULTS = """
@@ -581,7 +582,7 @@ def test_faults_do_not_depend_on_the_kernel_of_the_host(tmp_path: Path) -> None:
     )
     outcome = run_settings(settings)
     assert outcome.verdict is Valid.VALID, outcome.message
-    assert not regression.ineffective_faults(outcome)
+    assert not replaying.find_ineffective_faults(outcome)
 
 
 def test_the_machine_reads_only_recordings_that_were_made_on_this_computer(tmp_path: Path) -> None:

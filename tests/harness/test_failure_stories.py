@@ -44,5 +44,5 @@ def test_a_planted_bug_fails_its_story(name: str, mutant: str, checker: str) -> 
     jobs = [Job(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
     with closing(run_jobs(jobs, 1)) as results:
         (result,) = results
-    assert result.verdict is Valid.INVALID, result.answer.error
-    assert any(f.startswith(f"{checker}/") for f in result.answer.fingerprints), result.answer.fingerprints
+    assert result.verdict is Valid.INVALID, result.result.error
+    assert any(f.startswith(f"{checker}/") for f in result.result.fingerprints), result.result.fingerprints

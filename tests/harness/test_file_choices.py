@@ -19,8 +19,8 @@ from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, o
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
 from sunder.harness.reproduce import inputs
+from sunder.harness.results import run_folder
 from sunder.nemeses import schedule as schedules
 
 EVIL: dict[str, Any] = {
@@ -103,7 +103,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
     runs = tmp_path_factory.mktemp("runs")
     flags = ["--workload", "register", "--nemesis", "kill", "--time", "1s", "--recovery-time", "5s"]
     assert call(["run", *flags, "--rate", "20", "--seed", "3", "--runs", str(runs)]) in (0, 2)
-    return results.find_run(runs / "latest")
+    return run_folder.find_run(runs / "latest")
 
 
 def changed(run: Path, folder: Path, settings: Mapping[str, Any], schedule: Mapping[str, Any]) -> Path:

@@ -20,8 +20,8 @@ from sunder.harness.cli.main import call
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording
+from sunder.harness.results import output, run_folder
+from sunder.harness.results.recording import Recording
 
 FILES = (
     run_files.RESULTS,
@@ -46,7 +46,7 @@ def file_limit(size: int) -> Iterator[None]:
 
 def fill_disk_after_run(fake: Any, monkeypatch: pytest.MonkeyPatch, *files: str) -> None:
     """Makes these files impossible to write once the run has ended."""
-    run, put = fake.run, results.write_file
+    run, put = fake.run, run_folder.write_file
     ended: list[bool] = []
 
     def ends(*arguments: Any, **more: Any) -> Any:
@@ -60,7 +60,7 @@ def fill_disk_after_run(fake: Any, monkeypatch: pytest.MonkeyPatch, *files: str)
         put(path, content)
 
     monkeypatch.setattr(fake, "run", ends)
-    monkeypatch.setattr(results, "write_file", full)
+    monkeypatch.setattr(run_folder, "write_file", full)
 
 
 @pytest.mark.parametrize("files", [*([file] for file in FILES), FILES], ids="+".join)
@@ -94,7 +94,7 @@ def test_other_commands_report_a_full_disk_in_one_sentence(
         raise OSError(errno.ENOSPC, "No space left on device", "x.svg")
 
     assert call(["run", "--seed", "1"]) == 0
-    monkeypatch.setattr(results, "read_run", full)
+    monkeypatch.setattr(run_folder, "read_run", full)
     told = printed(["explain", "runs/latest"], 255).err
     assert told == ("sunder: the disk is full and x.svg was not written: free some space and try again\n")
 
@@ -107,7 +107,7 @@ def test_a_disk_that_is_full_before_the_run_is_reported_in_one_sentence(
 
     assert call(["run", "--seed", "1"]) == 0
     latest = Path("runs/latest").resolve()
-    monkeypatch.setattr(results, "write_file", full)
+    monkeypatch.setattr(run_folder, "write_file", full)
     told = printed(["run", "--seed", "2"], 254).err
     assert "No space left on device: choose another folder with --runs" in told
     assert Path("runs/latest").resolve() == latest
@@ -129,9 +129,11 @@ def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -
         recording.save(cut)
     assert "is incomplete (File too large)" in " ".join(recording.problems)
     assert (tmp_path / run_files.HISTORY).stat().st_size == 20_000
-    assert cut.journal == whole.journal
+    assert cut.recorded.journal == whole.recorded.journal
     assert (cut.verdict, cut.message) == (whole.verdict, whole.message)
-    assert results.read_run(tmp_path).results == results.of(whole)
+    saved = run_folder.read_run(tmp_path).result
+    assert saved is not None
+    assert output.project(saved, output.SAVED) == output.project(whole, output.SAVED)
 
 
 @pytest.mark.usefixtures("fake_workers")

@@ -31,7 +31,7 @@ def test_checkers_find_exactly_the_writes_that_planted_bugs_lost(monkeypatch: py
         for name, seed in bugs.items()
     ]
     for result in run_jobs(jobs, 1, execute="simulator_truth:execute"):
-        truth = msgspec.json.decode(result.answer.message, type=Truth)
+        truth = msgspec.json.decode(result.result.message, type=Truth)
         truth.check()
         assert truth.told
 

@@ -39,10 +39,10 @@ def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytes
     found = False
     with closing(run_jobs(jobs, 1, execute="simulator_truth:execute" if loses else EXECUTE)) as results:
         for runs, result in enumerate(results, 1):
-            assert result.verdict is not Valid.HARNESS_ERROR, result.answer.error
+            assert result.verdict is not Valid.HARNESS_ERROR, result.result.error
             if loses:
-                msgspec.json.decode(result.answer.message, type=Truth).check()
-            seen = {fingerprint.split("/")[0] for fingerprint in result.answer.fingerprints}
+                msgspec.json.decode(result.result.message, type=Truth).check()
+            seen = {fingerprint.split("/")[0] for fingerprint in result.result.fingerprints}
             found |= result.verdict is Valid.INVALID and bool(seen & set(mutant.seen_by))
             if found and (runs >= COMPARED_RUNS or not loses):
                 return

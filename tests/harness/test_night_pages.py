@@ -16,7 +16,7 @@ from sunder.harness.campaign import grouping
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes import pages, summary
 from sunder.harness.campaign.outcomes.database import Outcomes
-from sunder.harness.report import lists
+from sunder.harness.results.report import lists
 
 HOSTILE = "invalid: `put 1` | <script>alert(1)</script> ([report](https://evil.example.org/x))"
 LOST = "lost_writes/lost"

@@ -30,10 +30,9 @@ from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import config, pool, versions
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.config import Plan
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.campaign.queue import Queue
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
@@ -41,6 +40,7 @@ from sunder.harness.config.configuration import variables
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, MissingDriver, Systems
 from sunder.harness.core.database import Database
+from sunder.harness.judging.result import Result
 
 REALLY = pool.run_jobs
 FAKED = (
@@ -59,16 +59,16 @@ def no_workers(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "run_jobs", at_once)
 
 
-def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[JobResult]:
+def at_once(waiting: Queue, workers: int | None, **_: Any) -> Iterator[FinishedJob]:
     """Replaces the workers. Returns an invented result for each job: one seed in a hundred is invalid."""
     while (taken := waiting.take(())) is not None:
         bad = (taken[0].settings.seed or 0) % 100 == 7
-        answer = Answer(
+        answer = Result(
             verdict=Valid.INVALID if bad else Valid.VALID,
             message="",
             fingerprints=("lost_writes/lost/kill",) if bad else (),
         )
-        yield JobResult(taken[0], answer)
+        yield FinishedJob(taken[0], answer)
 
 
 def plan_with(containers: str, **content: Any) -> Plan:
@@ -181,14 +181,14 @@ def test_each_system_has_its_own_result() -> None:
 
 def without_etcd(
     ran: Counter[str], problem: str, waiting: Queue, workers: int | None, **_: Any
-) -> Iterator[JobResult]:
+) -> Iterator[FinishedJob]:
     """Replaces the workers: all jobs of etcd fail, and all others are valid. Counts the jobs of each system in
     `ran`."""
-    broken = Answer(verdict=Valid.HARNESS_ERROR, message=f"The harness failed: {problem}")
+    broken = Result(verdict=Valid.HARNESS_ERROR, message=f"The harness failed: {problem}")
     while (taken := waiting.take(())) is not None:
         system = taken[0].settings.system
         ran[system] += 1
-        yield JobResult(taken[0], broken if system == "etcd" else Answer(verdict=Valid.VALID, message=""))
+        yield FinishedJob(taken[0], broken if system == "etcd" else Result(verdict=Valid.VALID, message=""))
 
 
 def test_a_missed_planted_bug_counts_even_if_a_system_could_not_run(monkeypatch: pytest.MonkeyPatch) -> None:

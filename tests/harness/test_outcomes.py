@@ -6,11 +6,11 @@ from contextlib import closing
 from pathlib import Path
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Count, Outcomes
 from sunder.harness.campaign.progress import Tally
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.config.configuration import resolve
+from sunder.harness.judging.result import Result
 
 
 def job(seed: int, **flags: object) -> Job:
@@ -21,8 +21,8 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1_000)
         for seed in range(1_000):
-            answer = Answer(verdict=Valid.VALID, message="valid: everything is there", trace="0" * 16)
-            outcomes.record(night, JobResult(job(seed), answer))
+            answer = Result(verdict=Valid.VALID, message="valid: everything is there")
+            outcomes.record(night, FinishedJob(job(seed), answer, trace="0" * 16))
         assert outcomes.connection.execute("SELECT count(*) FROM configuration").fetchone() == (1,)
         outcomes.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     assert (tmp_path / "c.sqlite").stat().st_size < 1_000 * 150
@@ -31,8 +31,8 @@ def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path:
 def test_the_result_of_a_second_run_is_stored(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1)
-        answer = Answer(verdict=Valid.VALID, message="valid", again="event 3 differs")
-        outcomes.record(night, JobResult(job(1), answer))
+        answer = Result(verdict=Valid.VALID, message="valid", again="event 3 differs")
+        outcomes.record(night, FinishedJob(job(1), answer))
         assert [row.again for row in outcomes.rows(night)] == ["event 3 differs"]
 
 

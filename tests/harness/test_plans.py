@@ -70,9 +70,9 @@ def test_home_replicas_are_resolved_when_the_fault_strikes(scripted: Result) -> 
 
 
 def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> None:
-    again = sunder.replay(scripted.schedule, faults=example()).outcome
-    assert again.journal == scripted.outcome.journal
-    assert again.trace == scripted.outcome.trace
+    again = sunder.replay(scripted.schedule, faults=example())
+    assert again.recorded.journal == scripted.recorded.journal
+    assert again.recorded.trace == scripted.recorded.trace
 
 
 def test_a_printed_plan_can_be_read_back() -> None:
@@ -105,7 +105,7 @@ def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result)
 
 @pytest.mark.slow
 def test_a_replayed_run_with_repair_pauses_gives_an_identical_history(in_parts: Result) -> None:
-    assert sunder.replay(in_parts.schedule).outcome.journal == in_parts.outcome.journal
+    assert sunder.replay(in_parts.schedule).recorded.journal == in_parts.recorded.journal
 
 
 TWO_WIPED = """

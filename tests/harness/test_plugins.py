@@ -19,8 +19,8 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.database import Database
-from sunder.harness.report import results
-from sunder.harness.report.next_steps import after_run
+from sunder.harness.results import run_folder
+from sunder.harness.results.next_steps import after_run
 from sunder.workloads import WORKLOADS
 
 QUICK = ["--nemesis", "partition", "--nemesis-interval", "1s", "--time", "4s", "--seed", "1"]
@@ -158,8 +158,8 @@ def test_an_invalid_plugin_name_is_refused_with_a_remedy(words: list[str], told:
 
 def test_commands_for_a_saved_run_load_none_of_its_plugins(tmp_path: Path) -> None:
     settings = Settings(system="votes", world="docker", workload="register", seed=1)
-    saved = results.Saved(tmp_path, settings, None, {"plugins": {"votes.py": "1f"}})
-    command = results.repeating(saved)
+    saved = run_folder.SavedRun(tmp_path, settings, None, {"plugins": {"votes.py": "1f"}})
+    command = run_folder.repeating(saved)
     assert command.startswith("sunder run --system votes --workload register ")
     assert "--world docker" in command
     [replay, *_] = after_run("runs/latest", settings, ["evil/votes.py"], failed=False)
@@ -172,8 +172,8 @@ def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> N
     own = plugins.system_in("own_system.py")
     chosen = configuration.resolve({"system": own, "nemesis": "kill", "seed": 7})
     command = "sunder run --client own_system.py --nemesis kill --seed 7"
-    assert results.command_of(chosen) == command
-    other = results.command_of(Settings(system="votes", world="docker", seed=7))
+    assert run_folder.command_of(chosen) == command
+    other = run_folder.command_of(Settings(system="votes", world="docker", seed=7))
     assert other.startswith("sunder run --plugin own_system.py --system votes ")
 
 

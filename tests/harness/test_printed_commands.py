@@ -13,10 +13,10 @@ from commands import python
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Bug, Outcomes
-from sunder.harness.campaign.worker import Answer
-from sunder.harness.report import results
+from sunder.harness.judging.result import Result
+from sunder.harness.results import run_folder
 
 CLIENT = """
 import sunder
@@ -42,12 +42,12 @@ SHOW = """
 import sys
 from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call
-from sunder.harness.report import results
-from sunder.harness.report.next_steps import next_commands
+from sunder.harness.results import run_folder
+from sunder.harness.results.next_steps import next_commands
 
 def show(settings, *, as_json):
     print("SETTINGS", settings)
-    print("RUN", results.command_of(settings))
+    print("RUN", run_folder.command_of(settings))
     print("REPLAY", dict(next_commands("runs/x", settings))["replay"])
     return 0
 
@@ -108,8 +108,8 @@ def test_the_replays_that_capsules_and_bugs_print_load_the_plugin(tmp_path: Path
     run = (tmp_path / "runs/night/latest").resolve()
     with closing(Outcomes(tmp_path / "runs/night" / DATABASE)) as outcomes:
         night = outcomes.begin("2026-01-01T00:00:00Z", None, 1)
-        answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), folder=str(run))
-        outcomes.record(night, JobResult(Job(results.read_run(run).settings), answer))
+        answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=("a/lost",), path=str(run))
+        outcomes.record(night, FinishedJob(Job(run_folder.read_run(run).settings), answer))
         bug = Bug(id="a/lost", message="lost", run=f"{run.parent.name}/{run.name}")
         outcomes.assign(night, bug, outcomes.findings(night))
     for said in (sunder("capsule", str(run)), sunder("bugs", "night.yaml")):

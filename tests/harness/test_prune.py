@@ -12,12 +12,12 @@ from commands import printed, refused
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping
 from sunder.harness.campaign.campaign import DATABASE
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Outcomes
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.cli.main import call
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
 
 
 @pytest.fixture(autouse=True)
@@ -76,8 +76,8 @@ def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_gone(runs
         alone = (None, ("diverged",))
         jobs = [(str(lost), ("lost",)), (str(both), ("lost", "diverged")), alone, alone]
         for seed, (run, fingerprints) in enumerate(jobs):
-            answer = Answer(verdict=Valid.INVALID, message="", fingerprints=fingerprints, folder=run)
-            outcomes.record(night, JobResult(Job(resolve({"seed": seed})), answer))
+            answer = Result(verdict=Valid.INVALID, message="", fingerprints=fingerprints, path=run)
+            outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
         grouping.group_alike(outcomes, night)
         assert call(["prune", "--keep", "0", "--yes"]) == 0
         assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]

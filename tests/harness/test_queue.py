@@ -13,12 +13,14 @@ import pytest
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config, scheduler
+from sunder.harness.campaign import config
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import causes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.scheduler import Scheduler, Slot
-from sunder.harness.campaign.worker import Answer, Request
+from sunder.harness.campaign.worker import Request
+from sunder.harness.judging.result import Result
+from sunder.harness.worlds.vm.world import Emulator
 
 
 def planned(**content: Any) -> list[Job]:
@@ -144,7 +146,7 @@ def test_only_one_job_at_a_time_uses_containers_that_were_already_running() -> N
 def test_emulated_machines_run_at_the_same_time_while_there_is_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(scheduler, "machines_max", lambda: 2)
+    monkeypatch.setattr(Emulator, "runs_max", lambda: 2)
     assert started(planned(systems="etcd", worlds=["vm"], seeds=9)) == {"vm": 2}
 
 
@@ -191,12 +193,12 @@ def test_jobs_run_in_the_order_of_the_list() -> None:
 def test_errors_of_the_machine_are_distinguished_from_bugs_of_the_harness(
     message: str, error: str, cause: str | None
 ) -> None:
-    answer = Answer(verdict=Valid.HARNESS_ERROR, message=message, error=error)
+    answer = Result(verdict=Valid.HARNESS_ERROR, message=message, error=error)
     assert causes.cause(answer) == cause
 
 
 def test_a_verdict_on_the_store_has_no_cause_in_the_machine() -> None:
-    answer = Answer(verdict=Valid.INVALID, message="n1 said No space left on device")
+    answer = Result(verdict=Valid.INVALID, message="n1 said No space left on device")
     assert causes.cause(answer) is None
 
 

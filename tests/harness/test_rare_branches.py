@@ -57,7 +57,7 @@ def test_a_replay_uses_the_recorded_constants_and_not_those_of_the_seed() -> Non
     recorded = rare_branches.recorded_constants(first.history.header.config)
     assert recorded["exchange.PAGE_BYTES"] == 256
     assert len(recorded) > 1
-    assert run_settings(resolve(SHORT), first.schedule).journal == first.journal
+    assert run_settings(resolve(SHORT), first.schedule).recorded.journal == first.recorded.journal
     config = {k: v for k, v in first.schedule.config.items() if k != "options"}
     old = run_settings(resolve(SHORT), msgspec.structs.replace(first.schedule, config=config))
     assert rare_branches.recorded_constants(old.history.header.config) == {}

@@ -73,7 +73,7 @@ def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     assert found.verdict is Valid.INVALID
     assert "Stale read" in found.message
     again = run_settings(pausing("leader"), found.schedule)
-    assert again.journal == found.journal, "a replay pauses the same nodes"
+    assert again.recorded.journal == found.recorded.journal, "a replay pauses the same nodes"
 
 
 def test_a_correct_database_survives_pauses_of_its_leader() -> None:

@@ -15,8 +15,8 @@ import sample_runs
 from commands import python
 
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
-from sunder.harness.report.page import render
-from sunder.harness.report.results import Results
+from sunder.harness.judging.result import Result
+from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse
@@ -72,7 +72,7 @@ def red(run: History) -> str:
     return render(run, results, sample_runs.logs(run), title="register/night-7", command=COMMAND)
 
 
-def rendered(history: History, results: Results, logs: dict[str, str] | None = None) -> Page:
+def rendered(history: History, results: Result, logs: dict[str, str] | None = None) -> Page:
     return Page(render(history, results, logs or {}, title="run", command=COMMAND))
 
 

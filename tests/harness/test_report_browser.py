@@ -12,9 +12,9 @@ from browser import Seen, opened
 from contrast import faint_texts
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.report.next_steps import Step
-from sunder.harness.report.page import render
-from sunder.harness.report.results import Results
+from sunder.harness.judging.result import Result
+from sunder.harness.results.next_steps import Step
+from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -65,7 +65,7 @@ def written(file: Path, html: str) -> Path:
     return file
 
 
-def short(history: History, results: Results, **more: Any) -> str:
+def short(history: History, results: Result, **more: Any) -> str:
     return render(history, results, {}, title="t", command="c", **more)
 
 
@@ -309,7 +309,7 @@ def odd(folder: Path, name: str) -> Path:
     run = sample_runs.history(seconds=4)
     verdicts = sample_runs.results(*sample_runs.verdicts(), verdict="valid")
     unjudged = sample_runs.results()
-    failed = Results(
+    failed = Result(
         verdict=Valid.HARNESS_ERROR,
         message="harness-error: it crashed",
         seed=7,

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from sunder.checkers.health.faults import faults_not_injected
-from sunder.harness.report import sections
-from sunder.harness.report.charts import fault_spans
-from sunder.harness.report.charts.fault_text import describe_fault
+from sunder.harness.results.report import sections
+from sunder.harness.results.report.charts import fault_spans
+from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.history.op import Header
 from sunder.history.text import parse
 from sunder.nemeses.fault import DISRUPTIONS, Action

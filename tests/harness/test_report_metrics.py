@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sunder.harness.core.samples import Sample
-from sunder.harness.report.charts import metrics
+from sunder.harness.results.report.charts import metrics
 
 HALF = 500_000_000
 

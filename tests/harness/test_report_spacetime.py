@@ -9,7 +9,7 @@ from itertools import combinations
 import pytest
 
 from sunder.checkers.verdict import Anomaly, Edge
-from sunder.harness.report.charts import fault_spans, witness_diagram
+from sunder.harness.results.report.charts import fault_spans, witness_diagram
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 

@@ -17,9 +17,9 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import flags, resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
-from sunder.harness.core.outcome import Outcome
-from sunder.harness.report import results
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.reseeding import RareMoments, branch
+from sunder.harness.results import run_folder
 from sunder.history.history import History
 from sunder.history.text import parse
 
@@ -61,7 +61,7 @@ def test_a_run_cannot_continue_from_an_impossible_moment(wrong: str) -> None:
 def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     ran: list[int | None] = []
 
-    def execute(settings: Settings, folder: Path | None = None) -> Outcome:
+    def execute(settings: Settings, folder: Path | None = None) -> Result:
         ran.append(settings.reseed[-1][1] if settings.reseed else None)
         outcome = run_settings(settings)
         fails = ran[-1] == 2
@@ -73,7 +73,7 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     assert answer.verdict is Valid.INVALID
     assert ran == [None, 1, 2]
     assert answer.folder is not None
-    begun = results.read_run(Path(answer.folder)).settings.reseed
+    begun = run_folder.read_run(Path(answer.folder)).settings.reseed
     assert begun is not None and answer.message.endswith(f"(with --reseed {begun[0][0]}s:2)")
     # The same errors are not rare any more.
     assert work(request, execute, rare=rare).verdict is Valid.VALID
@@ -83,13 +83,13 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
 def test_each_attempt_in_the_simulator_has_other_message_delays(
     calm: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run, outcomes = runner.run, list[Outcome]()
+    run, outcomes = runner.run, list[Result]()
 
-    def noted(*arguments: Any, **more: Any) -> Outcome:
+    def noted(*arguments: Any, **more: Any) -> Result:
         outcomes.append(run(*arguments, **more))
         return outcomes[-1]
 
     monkeypatch.setattr(runner, "run", noted)
     assert printed(["replay", str(calm), "--times", "3"]).out.startswith("REPRODUCED  3 of 3")
-    assert len({outcome.trace for outcome in outcomes}) == 3
+    assert len({outcome.recorded.trace for outcome in outcomes}) == 3
     assert len({tuple(op.order for op in outcome.schedule.ops) for outcome in outcomes}) == 1

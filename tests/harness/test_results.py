@@ -19,9 +19,11 @@ from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording, create_folder, discard_folder
-from sunder.harness.report.results import Results, Saved
+from sunder.harness.judging import failure_names
+from sunder.harness.judging.result import Result
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import Recording, create_folder, discard_folder
+from sunder.harness.results.run_folder import SavedRun
 from sunder.history.op import Header
 
 NOON = datetime(2024, 5, 6, 12, 0, 0, tzinfo=UTC)
@@ -64,19 +66,19 @@ def test_two_runs_of_one_second_and_seed_get_two_folders(fake: ModuleType) -> No
 
 def test_a_folder_reads_back_as_it_was_written(fake: ModuleType) -> None:
     folder, settings = finished(fake, 7)
-    saved = results.read_run(Path("runs/latest"))
-    assert isinstance(saved, Saved)
+    saved = run_folder.read_run(Path("runs/latest"))
+    assert isinstance(saved, SavedRun)
     assert saved.settings == msgspec.structs.replace(settings, runs="runs")
-    assert saved.results is not None
-    assert saved.results.verdict is Valid.INVALID
-    assert saved.results.fingerprints == ("lost_writes/lost",)
-    assert saved.results.results[0].anomalies[0].witness == (0, 2)
+    assert saved.result is not None
+    assert saved.result.verdict is Valid.INVALID
+    assert saved.result.fingerprints == ("lost_writes/lost",)
+    assert saved.result.checks[0].anomalies[0].witness == (0, 2)
     assert saved.environment["duration_seconds"] == 0.25
-    assert results.read_run(folder / "history.jsonl").folder == folder
+    assert run_folder.read_run(folder / "history.jsonl").folder == folder
 
 
 def test_an_unfinished_run_folder_has_no_results(fake: ModuleType) -> None:
-    assert results.read_run(Recording.begin(resolve({"seed": 1})).folder).results is None
+    assert run_folder.read_run(Recording.begin(resolve({"seed": 1})).folder).results is None
 
 
 def test_a_run_with_a_fault_that_this_release_cannot_schedule_is_still_readable(fake: ModuleType) -> None:
@@ -84,7 +86,7 @@ def test_a_run_with_a_fault_that_this_release_cannot_schedule_is_still_readable(
     settings = msgspec.json.decode((folder / "settings.json").read_bytes())
     schedule = "- {at: 1s, fault: crash-loop, nodes: n1}"
     (folder / "settings.json").write_bytes(msgspec.json.encode({**settings, "faults": schedule}))
-    assert results.read_run(folder).settings.faults == schedule
+    assert run_folder.read_run(folder).settings.faults == schedule
 
 
 @pytest.mark.parametrize("file", ["settings.json", "results.json", "environment.json"])
@@ -92,33 +94,33 @@ def test_a_damaged_run_folder_is_refused_in_one_sentence(fake: ModuleType, file:
     folder, _ = finished(fake, 1)
     (folder / file).write_bytes(b"\x00{")
     with pytest.raises(UsageError, match=f"{file} cannot be read"):
-        results.read_run(folder)
+        run_folder.read_run(folder)
 
 
 def test_the_fault_schedule_is_saved_with_its_run(fake: ModuleType, tmp_path: Path) -> None:
     text = "# mine\n- {at: 1s, fault: kill, nodes: n1}\n"
     (tmp_path / "mine.yaml").write_text(text)
     out = printed(["run", "--faults", "mine.yaml", "--seed", "7"], 1).out
-    saved = results.read_run(Path("runs/latest").resolve())
+    saved = run_folder.read_run(Path("runs/latest").resolve())
     (tmp_path / "mine.yaml").unlink()
     command = next(line.split(maxsplit=1)[1] for line in out.splitlines() if line.startswith("repeat"))
     name = saved.folder.relative_to(tmp_path.resolve()) / "faults.yaml"
     assert command == f"sunder run --nemesis kill --faults {name} --seed 7"
     assert name.read_text() == text
     assert call(shlex.split(command)[1:]) == 1
-    assert results.read_run(Path("runs/latest")).settings == saved.settings
+    assert run_folder.read_run(Path("runs/latest")).settings == saved.settings
 
 
 def test_a_file_is_written_atomically(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "results.json"
-    results.write_file(file, "old")
+    run_folder.write_file(file, "old")
 
     def full(path: Path, mode: int) -> None:
         raise OSError("no space left on device")
 
     monkeypatch.setattr(Path, "chmod", full)
     with pytest.raises(OSError, match="no space"):
-        results.write_file(file, "new")
+        run_folder.write_file(file, "new")
     assert file.read_text() == "old"
     assert [p.name for p in tmp_path.iterdir()] == ["results.json"]
 
@@ -148,9 +150,9 @@ def test_a_fingerprint_is_checker_anomaly_and_system() -> None:
     header = Header(families=("pause", "kill"))
     bad = Verdict(checker="siblings", valid=Valid.INVALID)
     measured = Verdict(checker="cart", valid=Valid.INVALID, judged=False)
-    assert results.fingerprints(header, [bad, measured]) == ("siblings/invalid",)
+    assert failure_names.fingerprints(header, [bad, measured]) == ("siblings/invalid",)
     other = msgspec.structs.replace(header, system="redis")
-    assert results.fingerprints(other, [bad]) == ("siblings/invalid/redis",)
+    assert failure_names.fingerprints(other, [bad]) == ("siblings/invalid/redis",)
 
 
 def test_junit_distinguishes_failures_errors_and_skipped_tests() -> None:
@@ -187,5 +189,5 @@ def test_results_contain_no_times_and_no_paths(fake: ModuleType) -> None:
 
 def test_results_decode_strictly() -> None:
     assert msgspec.json.decode(
-        msgspec.json.encode(Results(verdict=Valid.VALID, message="", seed=1)), type=Results
+        msgspec.json.encode(Result(verdict=Valid.VALID, message="", seed=1)), type=Result
     )

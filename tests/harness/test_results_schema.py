@@ -12,22 +12,20 @@ import results_schema as schema
 
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
-from sunder.harness.cli.commands.check import Judged
-from sunder.harness.cli.commands.run import Ended
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording
-from sunder.harness.report.results import Results
+from sunder.harness.results import output, run_folder
+from sunder.harness.results.recording import Recording
 
 DOCS = top() / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())
 
 
-def must_hold(value: Any, name: str = "Results") -> None:
+def must_hold(value: Any, name: str = "Saved") -> None:
     jsonschema.Draft202012Validator({**SCHEMA, "$ref": f"#/$defs/{name}"}).validate(value)
 
 
@@ -60,16 +58,23 @@ def test_the_output_of_check_matches_the_schema(ran: Path, capfd: pytest.Capture
     assert call(["check", "--json", str(ran), str(ran / "nothing-there")]) == 1
     judged, missing = lines(capfd)
     assert (judged["verdict"], missing["verdict"]) == ("invalid", None)
-    must_hold(judged, "Judged")
-    must_hold(missing, "Judged")
+    must_hold(judged, "Check")
+    must_hold(missing, "Check")
 
 
 def test_the_output_of_run_matches_the_schema(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     words = ["run", "--seed", "1", "--time", "2s", "--nemesis", "none", "--json"]
     call([*words, "--runs", str(tmp_path / "runs")])
     [ended] = lines(capfd)
-    must_hold(ended, "Ended")
+    must_hold(ended, "Run")
     assert "mutant" not in ended
+
+
+def test_the_output_of_replay_matches_the_schema(calm: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    assert call(["replay", "--json", "--times", "2", str(calm)]) == 0
+    replayed = lines(capfd)[-1]
+    must_hold(replayed, "Replay")
+    assert (replayed["reproduced"], replayed["attempts"]["matched"]) == (True, 2)
 
 
 def test_the_schema_rejects_missing_and_wrong_fields(ran: Path) -> None:
@@ -84,23 +89,25 @@ def test_the_schema_rejects_missing_and_wrong_fields(ran: Path) -> None:
 
 def test_every_field_is_documented() -> None:
     page = (DOCS / "results.md").read_text()
-    for kind in (Results, Verdict, Anomaly, Edge, Judged, Ended):
+    for key in (*output.SAVED, *output.RUN, *output.CHECK, *output.REPLAY):
+        assert f"`{key}`" in page, key
+    for kind in (Verdict, Anomaly, Edge, Attempts):
         for field in msgspec.structs.fields(kind):
             assert f"`{field.encode_name}`" in page, (kind, field.name)
-    assert f"`{results.FORMAT}`, {run_files.VERSION}" in page
+    assert f"`{output.FORMAT}`, {run_files.VERSION}" in page
     assert all(str(v) in page for v in Valid)
     assert CHECKERS
 
 
 def saved(folder: Path, **changed: Any) -> Path:
-    Recording(folder, resolve({"seed": 1})).conclude(results.Results(verdict=Valid.VALID, message="", seed=1))
+    Recording(folder, resolve({"seed": 1})).conclude(Result(verdict=Valid.VALID, message="", seed=1))
     plain = {"format": "sunder-results", "verdict": "valid", "message": "valid", "seed": 1}
     (folder / run_files.RESULTS).write_bytes(msgspec.json.encode(plain | changed))
     return folder
 
 
 def test_fields_of_later_releases_are_ignored(tmp_path: Path) -> None:
-    read = results.read_run(saved(tmp_path, version=2, colour="green")).results
+    read = run_folder.read_run(saved(tmp_path, version=2, colour="green")).result
     assert read is not None
     assert read.verdict is Valid.VALID
 
@@ -108,7 +115,7 @@ def test_fields_of_later_releases_are_ignored(tmp_path: Path) -> None:
 @pytest.mark.parametrize("version", [1, 3])
 def test_results_of_another_version_are_refused_in_a_sentence(tmp_path: Path, version: int) -> None:
     with pytest.raises(UsageError) as problem:
-        results.read_run(saved(tmp_path, version=version))
+        run_folder.read_run(saved(tmp_path, version=version))
     told = str(problem.value)
     assert f"has format version {version}, but this release of sunder reads only version 2" in told
     assert "use the release that wrote it" in told

@@ -15,7 +15,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
-from sunder.harness.reproduce.regression import replay
+from sunder.harness.reproduce.regression import replay_in_test
 from sunder.history.generator import SECOND, time_limit
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.fault import FAMILIES
@@ -72,7 +72,7 @@ def test_an_impossible_schedule_is_refused_before_the_run(
     assert message in told.err
     assert (told.err.count("\n"), told.out) == (1, "")
     with pytest.raises(UsageError):
-        replay(GOOD | changed)
+        replay_in_test(GOOD | changed)
 
 
 @pytest.mark.parametrize("name", WORKLOADS)

@@ -18,13 +18,12 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import nemesis
 from sunder.harness.core.nemesis import RECENT_NS, Nemesis
-from sunder.harness.core.outcome import Progress
 from sunder.harness.core.phases import load
+from sunder.harness.core.progress import Progress
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.report import results
-from sunder.harness.report.page import render
+from sunder.harness.results.report.page import render
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.history import History
@@ -116,7 +115,7 @@ def test_a_run_that_continues_with_another_seed_is_the_same_until_then() -> None
     differ = [begin(first, 4), begin(second, 4), begin(third, 4)]
     assert all(one != other for one, other in itertools.combinations(differ, 2))
     assert {o.f for o in second.history.nemesis if o.invoke.time > 2e9} & set(FAMILY_OF)
-    assert sunder.replay(second.schedule).outcome.journal == second.outcome.journal
+    assert sunder.replay(second.schedule).recorded.journal == second.recorded.journal
 
 
 def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> None:
@@ -148,7 +147,7 @@ def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch
 
     monkeypatch.setattr(Nemesis, "_record_state", unseen)
     unwatched = run(nemesis="partition,clock")
-    assert watched.outcome.trace == unwatched.outcome.trace
+    assert watched.recorded.trace == unwatched.recorded.trace
     assert [(o.time, o.process, o.f, o.value) for o in watched.history.events if o.f != "cluster-state"] == [
         (o.time, o.process, o.f, o.value) for o in unwatched.history.events
     ]
@@ -161,19 +160,19 @@ def test_the_progress_line_and_the_report_count_the_same_operations() -> None:
     asked = [o for o in outcome.history.client if o.parent is None and isinstance(o.process, int)]
     assert said[-1].ok + said[-1].fail + said[-1].info == len(asked)
     every = [o for o in outcome.history.client if o.parent is None]  # the report also counts the final reads
-    html = render(outcome.history, results.of(outcome), {}, title="t", command="")
+    html = render(outcome.history, outcome, {}, title="t", command="")
     assert f"<dt>operations</dt><dd>{len(every):,}</dd>" in html
 
 
 def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> None:
-    line = result.outcome.journal.split(b"\n", 1)[0]
+    line = result.recorded.journal.split(b"\n", 1)[0]
     assert b"/" not in line.replace(b"chain/", b"")
     assert b"20" + b"26" not in line
 
 
 def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_path: Path) -> None:
     in_folder = run_settings(settings(), folder=tmp_path)
-    assert (tmp_path / "history.jsonl").read_bytes() == in_folder.journal == result.outcome.journal
+    assert (tmp_path / "history.jsonl").read_bytes() == in_folder.recorded.journal == result.recorded.journal
     assert read_journal(tmp_path / "history.jsonl").events == result.history.events
 
 

@@ -21,21 +21,18 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
-from sunder.harness.core.outcome import Outcome
-from sunder.harness.report import results
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import (
     emitting,
     in_simulator,
     inputs,
     on_nodes,
-    regression,
     rounds,
 )
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.reproduce.regression import Failure, replay
+from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import Shrunk
-from sunder.history.history import History
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -68,9 +65,7 @@ def saved() -> Input:
         name="runs/x",
         settings=Settings(world="docker", seed=1),
         schedule=schedule(),
-        results=results.Results(
-            verdict=Valid.INVALID, message="put 4 of key k4 is lost", seed=1, results=(verdict,)
-        ),
+        result=Result(verdict=Valid.INVALID, message="put 4 of key k4 is lost", seed=1, checks=(verdict,)),
         journal=MemoryJournal(Header()).bytes(),
     )
 
@@ -91,22 +86,17 @@ def nodes_that_fail(
     return tried
 
 
-def outcome(candidate: Schedule, shows: Failure | None) -> Outcome:
+def outcome(candidate: Schedule, shows: Failure | None) -> Result:
     bad: list[Verdict] = []
     if shows is not None:
         anomaly = Anomaly(kind=shows[1], key=shows[2], message="lost")
         bad = [Verdict(checker=shows[0], valid=Valid.INVALID, anomalies=(anomaly,))]
-    return Outcome(
+    return Result(
         verdict=Valid.INVALID if bad else Valid.VALID,
         message="lost" if bad else "valid",
-        verdicts=bad,
-        history=History(Header(), ()),
-        journal=b"",
-        schedule=candidate,
-        logs={},
-        environment={},
+        checks=tuple(bad),
+        repeated=candidate,
         seed=1,
-        duration_seconds=0.0,
     )
 
 
@@ -121,7 +111,7 @@ def minimised(budget_s: float = 1e6) -> Shrunk:
 def test_a_constant_failure_needs_one_attempt_for_each_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
     found = minimised()
-    assert found.outcome is not None
+    assert found.result is not None
     assert ([o.value for o in found.schedule.ops], len(found.schedule.faults)) == ([4], 1)
     assert found.rate == Rate(3, 3)
     assert len(tried) == found.attempts <= 40
@@ -171,7 +161,7 @@ def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule],
 
 def test_five_minutes_are_enough_for_one_operation_and_one_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     found = in_five_minutes(monkeypatch, four_and_a_kill)
-    assert found.outcome is not None
+    assert found.result is not None
     assert (len(found.schedule.events), found.minimal) == (2, True)
 
 
@@ -180,14 +170,14 @@ def test_five_minutes_remove_most_events_without_a_good_first_guess(monkeypatch:
     found = in_five_minutes(
         monkeypatch, lambda s: four_and_a_kill(s) and 2 in {o.value for o in s.ops if o.key != "k4"}
     )
-    assert found.outcome is not None
+    assert found.result is not None
     assert len(found.schedule.events) <= 20
 
 
 def test_a_failure_in_half_of_the_attempts_is_shrunk_as_far(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_that_fail(monkeypatch, cycle([True, False]), four_and_a_kill)
     found = minimised()
-    assert found.outcome is not None
+    assert found.result is not None
     assert len(found.schedule.events) == 2
     assert 1 <= found.rate.matched <= 2
 
@@ -195,14 +185,14 @@ def test_a_failure_in_half_of_the_attempts_is_shrunk_as_far(monkeypatch: pytest.
 def test_a_failure_that_never_appears_again_is_not_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([False]), four_and_a_kill)
     found = minimised()
-    assert found.outcome is None
+    assert found.result is None
     assert len(tried) == found.attempts <= 21
 
 
 def test_the_time_limit_keeps_the_smallest_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
     found = minimised(budget_s=0.0)
-    assert found.outcome is not None
+    assert found.result is not None
     assert (len(found.schedule.events), found.minimal) == (2, False)
     assert found.rate.times == 1  # without a time budget, the result is still tested once
 
@@ -215,9 +205,9 @@ def test_an_interrupt_keeps_the_smallest_so_far(monkeypatch: pytest.MonkeyPatch)
     nodes_that_fail(monkeypatch, turns(), four_and_a_kill)
     found = minimised()
     assert found.interrupted
-    assert found.outcome is not None
+    assert found.result is not None
     assert len(found.schedule.events) == 2
-    assert found.outcome is not None
+    assert found.result is not None
 
 
 def stale(client: int) -> Schedule:
@@ -261,12 +251,12 @@ def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
         """).events:
         journal.append(event)
     run = saved()
-    assert run.results is not None
-    [verdict] = run.results.results
+    assert run.result is not None
+    [verdict] = run.result.checks
     bad = msgspec.structs.replace(verdict.anomalies[0], witness=(1,))
     verdicts = (msgspec.structs.replace(verdict, anomalies=(bad,)),)
     run = msgspec.structs.replace(
-        run, results=msgspec.structs.replace(run.results, results=verdicts), journal=journal.bytes()
+        run, results=msgspec.structs.replace(run.result, results=verdicts), journal=journal.bytes()
     )
     found = run.anomaly(WANTED)
     assert found is not None and found.witness == (0,)
@@ -276,19 +266,19 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
     tried = nodes_that_fail(monkeypatch, cycle([True]), lambda s: True)
     ran = runner.run
 
-    def run(settings: Settings, candidate: Schedule, **_: Any) -> Outcome:
+    def run(settings: Settings, candidate: Schedule, **_: Any) -> Result:
         """Returns an outcome whose witness consists of the first put and the first get."""
         found = ran(settings, candidate)
         text = "0 invoke put key=x value=1\n0 ok put\n1 invoke get key=x\n1 ok get value=[]"
         bad = Anomaly(kind=WANTED[1], key="x", message="", witness=(0, 2), without=("", "all is well"))
-        verdict = msgspec.structs.replace(found.verdicts[0], anomalies=(bad,))
-        return msgspec.structs.replace(found, history=parse(text), verdicts=[verdict])
+        verdict = msgspec.structs.replace(found.checks[0], anomalies=(bad,))
+        return msgspec.structs.replace(found, history=parse(text), checks=(verdict,))
 
     monkeypatch.setattr(runner, "run", run)
     monkeypatch.setattr(rounds, "OPERATIONS_MAX", 0)
     source = msgspec.structs.replace(saved(), schedule=stale(0))
     found = on_nodes.shrink(source, source.settings, WANTED, 1e6)
-    assert found.outcome is not None and found.minimal
+    assert found.result is not None and found.minimal
     assert [n.instead for n in found.needed] == [in_simulator.GONE, "all is well"]
     assert set(tried) == {2}
 
@@ -297,24 +287,24 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
     diverged = Anomaly(kind="diverged", key="k4", message="replicas differ")
     also = Verdict(checker="convergence", valid=Valid.INVALID, anomalies=(diverged,))
     source = saved()
-    assert source.results is not None
-    both = msgspec.structs.replace(source.results, results=(*source.results.results, also))
+    assert source.result is not None
+    both = msgspec.structs.replace(source.result, results=(*source.result.checks, also))
     source = msgspec.structs.replace(source, results=both)
     elsewhere = ("convergence", "diverged", "k9")
 
-    def run(_settings: Settings, candidate: Schedule, **__: Any) -> Outcome:
+    def run(_settings: Settings, candidate: Schedule, **__: Any) -> Result:
         return outcome(candidate, elsewhere)
 
     monkeypatch.setattr(runner, "run", run)
     found = in_simulator.shrink(source, source.settings, source.failures(), 1e6)
-    assert found.outcome is not None and found.failure == elsewhere
-    assert in_simulator.shrink(source, source.settings, [WANTED], 1e6).outcome is None
+    assert found.result is not None and found.failure == elsewhere
+    assert in_simulator.shrink(source, source.settings, [WANTED], 1e6).result is None
 
 
 @pytest.mark.parametrize(("rate", "times"), [(Rate(5, 5), 2), (Rate(1, 5), 9)])
 def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rate, times: int) -> None:
     found = outcome(schedule(), WANTED)
-    shrunk = Shrunk(schedule=schedule(), attempts=9, outcome=found, failure=WANTED, rate=rate)
+    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED, rate=rate)
     file = tmp_path / "test_it.py"
     emitting.write_test(saved(), saved().settings, shrunk, file)
     text = file.read_text()
@@ -331,9 +321,9 @@ def test_a_test_for_real_nodes_states_its_failure_rate(tmp_path: Path, rate: Rat
 def test_the_worst_failure_of_the_run_is_shrunk_first(monkeypatch: pytest.MonkeyPatch) -> None:
     keys = [(*WANTED[:2], key) for key in ("k4", "k3", "k5")]
 
-    def run(_settings: Settings, candidate: Schedule, **__: Any) -> Outcome:
+    def run(_settings: Settings, candidate: Schedule, **__: Any) -> Result:
         found = [outcome(candidate, failure) for failure in reversed(keys)]
-        return msgspec.structs.replace(found[0], verdicts=[v for each in found for v in each.verdicts])
+        return msgspec.structs.replace(found[0], checks=tuple([v for each in found for v in each.checks]))
 
     monkeypatch.setattr(runner, "run", run)
     assert in_simulator.shrink(saved(), saved().settings, keys, 1e6).failure == keys[0]
@@ -343,14 +333,14 @@ def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: p
     nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
     fails = runner.run
 
-    def run(settings: Settings, candidate: Schedule, *, lean: bool = False) -> Outcome:
+    def run(settings: Settings, candidate: Schedule, *, lean: bool = False) -> Result:
         outcome = fails(settings, candidate)
         enough = lean or 7 in {o.value for o in candidate.ops}
-        return outcome if enough else msgspec.structs.replace(outcome, verdicts=[])
+        return outcome if enough else msgspec.structs.replace(outcome, checks=())
 
     monkeypatch.setattr(runner, "run", run)
     found = in_simulator.shrink(saved(), saved().settings, [WANTED], 1e6)
-    assert found.outcome is not None and len(found.schedule.events) == 3
+    assert found.result is not None and len(found.schedule.events) == 3
 
 
 def test_a_run_of_a_system_that_cannot_be_simulated_is_shrunk_where_it_ran(
@@ -397,19 +387,19 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
     )
     source = Input(name="it", settings=settings, schedule=kept)
     found = outcome(kept, WANTED)
-    shrunk = Shrunk(schedule=kept, attempts=9, outcome=found, failure=WANTED, rate=Rate(5, 5))
+    shrunk = Shrunk(schedule=kept, attempts=9, result=found, failure=WANTED, rate=Rate(5, 5))
     emitting.write_test(source, settings, shrunk, Path("test_it.py"))
 
     del DATABASES[system], sys.modules["lists_client"]  # unload the plugin, as in a new process
     monkeypatch.setenv(plugins.VARIABLE, "")
     replayed: list[Settings] = []
 
-    def run(settings: Settings, _: Schedule) -> Outcome:
+    def run(settings: Settings, _: Schedule) -> Result:
         replayed.append(settings)
         return found
 
     monkeypatch.setattr(runner, "run", run)
-    monkeypatch.setattr(regression, "unavailable", lambda world: "")
+    monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     [test] = [each for name, each in runpy.run_path("test_it.py").items() if name.startswith("test_")]
     with pytest.raises(AssertionError):
         test()
@@ -418,10 +408,10 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
 
 def test_a_test_stops_at_the_first_attempt_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([False, True]), four_and_a_kill)
-    monkeypatch.setattr(regression, "unavailable", lambda world: "")
+    monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     config = {"workload": "register", "world": "docker", "nodes": 3}
     content = msgspec.to_builtins(msgspec.structs.replace(schedule(), config=config))
-    found = replay(content, world="docker", times=5)
+    found = replay_in_test(content, world="docker", times=5)
     assert found.failures
     assert len(tried) == 2
 
@@ -429,4 +419,4 @@ def test_a_test_stops_at_the_first_attempt_that_fails(monkeypatch: pytest.Monkey
 def test_an_emitted_test_is_skipped_without_its_world(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUNDER_NO_DOCKER", "1")
     with pytest.raises(SkipTest, match="SUNDER_NO_DOCKER=1"):
-        replay({}, world="docker")
+        replay_in_test({}, world="docker")

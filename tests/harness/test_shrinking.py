@@ -17,12 +17,12 @@ from commands import printed, python, refused, run_tests
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.judging.result import Failure, Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
-from sunder.harness.reproduce import in_simulator, shrinking
+from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.emitting import TEST, in_docstring
-from sunder.harness.reproduce.regression import Failure, replay
+from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import (
     Judged,
     Minimiser,
@@ -189,9 +189,9 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     lost = {"fault": "power-loss", "nodes": ["n1"]}
     content["faults"] = [{"time": 10**9, "fault": lost, "order": 9_000}]
     content["ops"] = []
-    [idle] = replay(content).ineffective
-    assert idle == "fault 1, a power-loss"
-    assert replay(content, ineffective=(1,)).ineffective == ()
+    with pytest.raises(AssertionError, match=r"^fault 1, a power-loss, had no effect"):
+        replay_in_test(content)
+    assert not replay_in_test(content, ineffective=(1,)).failures
 
 
 def given(command: list[str]) -> dict[str, Any]:
@@ -269,11 +269,11 @@ def test_options_of_the_command_line_count_in_the_simulator(at_home: Path) -> No
 def test_an_interrupt_before_the_first_confirmed_step_is_reported(
     at_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def nothing(_: Outcome) -> set[Failure]:
+    def nothing(_: Result) -> set[Failure]:
         return set()
 
     def interrupted(*_: object) -> None:
-        monkeypatch.setattr(in_simulator, "failures", nothing)
+        monkeypatch.setattr(Result, "failures", property(nothing))
         raise KeyboardInterrupt
 
     Path("own_read.py").write_text(CONDEMNS)

@@ -17,13 +17,13 @@ from small_nights import campaign
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import grouping, notes
-from sunder.harness.campaign.jobs import Job, JobResult
+from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
 from sunder.harness.campaign.outcomes.database import Night, Outcomes
 from sunder.harness.campaign.outcomes.summary import Summary
-from sunder.harness.campaign.worker import Answer
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
+from sunder.harness.judging.result import Result
 
 
 @pytest.fixture
@@ -36,25 +36,25 @@ def job(seed: int, **flags: Any) -> Job:
     return Job(resolve({**flags, "seed": seed}))
 
 
-def night(outcomes: Outcomes, revision: str | None, *results: JobResult) -> Night:
+def night(outcomes: Outcomes, revision: str | None, *results: FinishedJob) -> Night:
     begun = outcomes.begin("2024-01-01T00:00:00Z", revision, len(results))
     for result in results:
         outcomes.record(begun, result)
     return begun
 
 
-def bad(seed: int, *fingerprints: str, **flags: Any) -> JobResult:
-    answer = Answer(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, folder=f"runs/x/{seed}")
-    return JobResult(job(seed, **flags), answer)
+def bad(seed: int, *fingerprints: str, **flags: Any) -> FinishedJob:
+    answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, path=f"runs/x/{seed}")
+    return FinishedJob(job(seed, **flags), answer)
 
 
-def good(seed: int, **flags: Any) -> JobResult:
-    return JobResult(job(seed, **flags), Answer(verdict=Valid.VALID, message="valid"))
+def good(seed: int, **flags: Any) -> FinishedJob:
+    return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message="valid"))
 
 
-def broken(seed: int, message: str, error: str = "", **flags: Any) -> JobResult:
-    answer = Answer(verdict=Valid.HARNESS_ERROR, message=message, error=error)
-    return JobResult(job(seed, **flags), answer, attempts=2)
+def broken(seed: int, message: str, error: str = "", **flags: Any) -> FinishedJob:
+    answer = Result(verdict=Valid.HARNESS_ERROR, message=message, error=error)
+    return FinishedJob(job(seed, **flags), answer, attempts=2)
 
 
 def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
@@ -62,9 +62,9 @@ def told(outcomes: Outcomes, of: Night, left: int = 0) -> Summary:
     return summary.summarise(Path("runs/nightly"), outcomes, of, left=left)
 
 
-def down(seed: int, seconds: float, **flags: Any) -> JobResult:
-    answer = Answer(verdict=Valid.VALID, message="valid", outages={"kill": seconds, "pause": 0.0})
-    return JobResult(job(seed, **flags), answer)
+def down(seed: int, seconds: float, **flags: Any) -> FinishedJob:
+    answer = Result(verdict=Valid.VALID, message="valid")
+    return FinishedJob(job(seed, **flags), answer, outages={"kill": seconds, "pause": 0.0})
 
 
 def bugs(of: Summary) -> dict[str, int]:
@@ -85,7 +85,7 @@ def test_failures_in_several_configurations_may_be_several_bugs(outcomes: Outcom
 
 
 def test_a_muted_bug_fails_the_night_if_it_appears_with_other_options(outcomes: Outcomes) -> None:
-    def verdict(*seen: JobResult) -> int:
+    def verdict(*seen: FinishedJob) -> int:
         of = night(outcomes, "aaa", *seen)
         grouping.group_alike(outcomes, of)
         muted = {"invalid": notes.Note(muted=True, options=("w=1",))}
@@ -118,8 +118,8 @@ def test_a_night_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(
 
 
 def test_a_night_with_a_few_unknown_jobs_is_valid_if_the_others_prove_enough(outcomes: Outcomes) -> None:
-    def unsure(seed: int, **flags: Any) -> JobResult:
-        return JobResult(job(seed, **flags), Answer(verdict=Valid.UNKNOWN, message="unknown"))
+    def unsure(seed: int, **flags: Any) -> FinishedJob:
+        return FinishedJob(job(seed, **flags), Result(verdict=Valid.UNKNOWN, message="unknown"))
 
     assert told(outcomes, night(outcomes, "aaa", unsure(1), good(2), good(3))).exit_code == 0
     assert told(outcomes, night(outcomes, "aaa", unsure(1), unsure(2), good(3))).exit_code == 2
@@ -340,9 +340,9 @@ def test_a_night_shows_the_longest_outage_after_each_type_of_fault(
 
 
 def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -> None:
-    def seeing(seed: int, first: bool, second: bool, **flags: Any) -> JobResult:
+    def seeing(seed: int, first: bool, second: bool, **flags: Any) -> FinishedJob:
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
-        return JobResult(job(seed, **flags), Answer(verdict=Valid.VALID, message="", situations=happened))
+        return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), situations=happened)
 
     assert told(outcomes, night(outcomes, "aaa", good(1))).never == ()
     planted = seeing(3, True, True, mutant="no-dots")
@@ -365,9 +365,9 @@ def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outc
 
 
 def test_the_nights_show_how_the_convergence_time_changes(outcomes: Outcomes, tmp_path: Path) -> None:
-    def took(seed: int, seconds: float, *, agreed: bool = True) -> JobResult:
-        return JobResult(
-            job(seed), Answer(verdict=Valid.VALID, message="valid", convergence=(agreed, seconds))
+    def took(seed: int, seconds: float, *, agreed: bool = True) -> FinishedJob:
+        return FinishedJob(
+            job(seed), Result(verdict=Valid.VALID, message="valid"), convergence=(agreed, seconds)
         )
 
     night(outcomes, "aaa", took(1, 1.0))

@@ -17,7 +17,7 @@ def run(seed: int, checker: str, **settings: Any) -> Verdict:
     """Runs a short test, and returns the verdict of one checker."""
     usual = {"workload": "append", "time": "4s", "nemesis": "partition", "nemesis_interval": "1s"}
     outcome = run_settings(resolve({**usual, "seed": seed, **settings}))
-    return next(verdict for verdict in outcome.verdicts if verdict.checker == checker)
+    return next(verdict for verdict in outcome.checks if verdict.checker == checker)
 
 
 ABOVE: dict[str, tuple[str, ...]] = {
@@ -76,7 +76,7 @@ def test_reads_by_clock_are_linearizable_if_the_clocks_and_the_commits_keep_to_t
 ) -> None:
     settings = {"workload": "cas-register", "time": "4s", "seed": 0, "faults": CLOCKS, "options": options}
     ended = run_settings(resolve(settings))
-    found = next(verdict for verdict in ended.verdicts if verdict.checker == "linearizability")
+    found = next(verdict for verdict in ended.checks if verdict.checker == "linearizability")
     assert (found.judged, found.valid) == (True, Valid.INVALID if anomaly else Valid.VALID)
     assert [each.kind for each in found.anomalies[:1]] == ([anomaly] if anomaly else [])
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Hashable
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.worker import Answer
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.determinism import SAME
 
 BUG = "planted bug"
@@ -40,27 +40,27 @@ _PATTERNS = {cause: re.compile(pattern) for cause, pattern in INFRASTRUCTURE.ite
 _FRAME = re.compile(r'^\s+File "(?P<file>[^"]*)", line (?P<line>\d+), in (?P<function>\S+)', re.MULTILINE)
 
 
-def cause(answer: Answer) -> str | None:
+def cause(result: Result) -> str | None:
     """Returns the problem with the machine that caused a harness error.
 
     The result is a key of `INFRASTRUCTURE`, or None if there was no such problem.
     """
-    if answer.verdict is not Valid.HARNESS_ERROR:
+    if result.verdict is not Valid.HARNESS_ERROR:
         return None
     # Search only the last line of the traceback, because earlier lines may say that a simulated disk is full.
-    texts = (answer.message, _last(answer.error))
+    texts = (result.message, _last(result.error))
     return next((name for name, pattern in _PATTERNS.items() if any(map(pattern.search, texts))), None)
 
 
-def fingerprints(answer: Answer) -> tuple[str, ...]:
+def fingerprints(result: Result) -> tuple[str, ...]:
     """Returns the fingerprint of each failure of a job. The same harness error always has the same fingerprint."""
-    if answer.verdict is not Valid.HARNESS_ERROR:
-        return answer.fingerprints or (("invalid",) if answer.verdict is Valid.INVALID else ())
-    if found := cause(answer):
+    if result.verdict is not Valid.HARNESS_ERROR:
+        return result.fingerprints or (("invalid",) if result.verdict is Valid.INVALID else ())
+    if found := cause(result):
         return (f"{MACHINE}{found}",)
-    if answer.again not in (None, SAME):
+    if result.again not in (None, SAME):
         return ("harness/two runs with the same seed differ",)
-    return (f"harness/{signature(answer.message, answer.error)}",)
+    return (f"harness/{signature(result.message, result.error)}",)
 
 
 def signature(message: str, error: str) -> str:
@@ -95,9 +95,9 @@ def _last(error: str) -> str:
     return next((line for line in reversed(error.splitlines()) if line.strip()), "")
 
 
-def is_permanent(answer: Answer) -> bool:
+def is_permanent(result: Result) -> bool:
     """Returns whether all further jobs of the same system will fail too, because Docker or an image is missing."""
-    return answer.verdict is Valid.HARNESS_ERROR and _PERMANENT.search(answer.message) is not None
+    return result.verdict is Valid.HARNESS_ERROR and _PERMANENT.search(result.message) is not None
 
 
 def reason(message: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
-from sunder.harness.campaign.jobs import NOT_IDENTITY, Job, JobResult, anonymous
+from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
@@ -319,9 +319,9 @@ class Outcomes:
         """Returns the latest night."""
         return next(iter(self.nights(1)), None)
 
-    def record(self, night: Night, result: JobResult) -> None:
+    def record(self, night: Night, done: FinishedJob) -> None:
         """Stores the outcome of a job. Replaces an earlier outcome of the same night."""
-        job, answer = result.job, result.answer
+        job, result = done.job, done.result
         with self._transaction():
             number = self._configuration(job)
             for table in ("result", "finding"):
@@ -334,35 +334,38 @@ class Outcomes:
                 "INSERT OR REPLACE INTO result VALUES (:night, :configuration, :seed, :verdict, :message, :seconds, :events,"
                 " :attempts, :trace, :folder, :error, :again, :cause)",
                 {
-                    **msgspec.structs.asdict(answer),
+                    **{name: getattr(result, name) for name in ("message", "seconds", "error", "again")},
+                    "events": done.events,
+                    "trace": done.trace,
+                    "folder": result.path,
                     "night": night.id,
                     "configuration": number,
                     "seed": job.settings.seed,
-                    "verdict": str(answer.verdict),
-                    "attempts": result.attempts,
-                    "cause": causes.cause(answer),
+                    "verdict": str(result.verdict),
+                    "attempts": done.attempts,
+                    "cause": causes.cause(result),
                 },
             )
             self.connection.executemany(
                 "INSERT OR REPLACE INTO finding VALUES (?, ?, ?, ?, NULL)",
-                [(f, night.id, number, job.settings.seed) for f in causes.fingerprints(answer)],
+                [(f, night.id, number, job.settings.seed) for f in causes.fingerprints(result)],
             )
             self.connection.executemany(
                 "INSERT INTO outage VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                 " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                [(night.id, number, *outage, job.settings.seed) for outage in answer.outages.items()],
+                [(night.id, number, *outage, job.settings.seed) for outage in done.outages.items()],
             )
-            if answer.convergence is not None:
+            if done.convergence is not None:
                 self.connection.execute(
                     "INSERT INTO convergence VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
-                    (night.id, number, *answer.convergence, job.settings.seed),
+                    (night.id, number, *done.convergence, job.settings.seed),
                 )
             if job.settings.mutant is None:
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET reached = max(reached, excluded.reached)",
-                    [(night.id, *situation) for situation in answer.situations.items()],
+                    [(night.id, *situation) for situation in done.situations.items()],
                 )
 
     def _configuration(self, job: Job) -> int:

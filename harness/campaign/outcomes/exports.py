@@ -16,7 +16,7 @@ from sunder.harness.campaign.outcomes import message
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import top
-from sunder.harness.report.wording import cut
+from sunder.harness.results.wording import cut
 
 JSON = "night.json"
 METRICS = "metrics.prom"

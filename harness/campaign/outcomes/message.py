@@ -8,8 +8,8 @@ import re
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.outcomes.database import Bug
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
-from sunder.harness.report.results import is_alarm
-from sunder.harness.report.wording import count, cut, join_items
+from sunder.harness.judging.failure_names import is_alarm
+from sunder.harness.results.wording import count, cut, join_items
 from sunder.history.limits import printable
 
 NAMED_MAX = 3

@@ -20,10 +20,11 @@ from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night,
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.report import lists, results
-from sunder.harness.report.markup import Markup, el
-from sunder.harness.report.parts import command_box, facts, format_message, picture, table
-from sunder.harness.report.wording import count, join_items
+from sunder.harness.results import run_folder
+from sunder.harness.results.report import lists
+from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.parts import command_box, facts, format_message, picture, table
+from sunder.harness.results.wording import count, join_items
 
 NIGHTS_MAX = 60
 RELOAD_SECONDS = 20
@@ -59,7 +60,7 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         verdict=s.verdict,
         reload_seconds=RELOAD_SECONDS if progress else None,
     )
-    results.write_files(folder, {file_of(s.night.id): page, lists.INDEX: page})
+    run_folder.write_files(folder, {file_of(s.night.id): page, lists.INDEX: page})
 
 
 def file_of(night: int) -> str:

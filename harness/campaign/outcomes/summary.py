@@ -28,8 +28,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.report import results
-from sunder.harness.report.next_steps import loading, next_commands
+from sunder.harness.results import run_folder
+from sunder.harness.results.next_steps import loading, next_commands
 
 Counts = dict[Valid, int]
 
@@ -267,7 +267,7 @@ def options_of(configurations: Iterable[str]) -> tuple[str, ...]:
 def plugins_of(run: Path) -> Iterable[str]:
     """Returns the names of the plugins that a saved run used. Returns nothing if its folder is missing or damaged."""
     try:
-        return results.read_run(run).plugins
+        return run_folder.read_run(run).plugins
     except UsageError:
         return ()
 
@@ -286,4 +286,4 @@ def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
 
 def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:
     """Returns the command that runs a job again. `chosen` is as in `settings_of`."""
-    return results.command_of(settings_of(row, chosen))
+    return run_folder.command_of(settings_of(row, chosen))

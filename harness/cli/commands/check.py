@@ -1,14 +1,13 @@
 """`sunder check`: judges saved histories again."""
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import click
-import msgspec
 
-from sunder.checkers.obligations import Obligation
-from sunder.checkers.verdict import OverBudget, Valid, Verdict
+from sunder.checkers.verdict import OverBudget, Valid
 from sunder.harness.cli.options import (
     FILE,
     with_checkers,
@@ -21,11 +20,12 @@ from sunder.harness.cli.options import (
 )
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.judging import run_files
-from sunder.harness.judging.histories import SUNDER, Checked, FormatOptions, check_file
+from sunder.harness.judging.histories import GUESS, SUNDER, FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
+from sunder.harness.judging.result import Result
 from sunder.harness.judging.sources import histories_within
-from sunder.harness.report.explanation import explain_worst
+from sunder.harness.results import output
+from sunder.harness.results.explanation import explain_worst
 from sunder.history.limits import short
 
 PROGRESS_BYTES = 20_000_000
@@ -65,9 +65,7 @@ def check(
     for path, is_empty in _each_history(paths):
         if is_empty:
             message = "unknown: the test ended before its first operation, so there is nothing to judge"
-            empty = Judged(path=str(path), verdict=Valid.UNKNOWN, message=message)
-            codes.append(empty.exit_code)
-            _show(empty, None, as_json=as_json)
+            codes.append(_show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json))
             continue
         try:
             with allowed.history():
@@ -81,22 +79,18 @@ def check(
                     progress=progress_on,
                 )
                 note_remarks(path, result)
-                judged = _described(path, result, options, allowed)
-                codes.append(judged.exit_code)
-                _show(judged, result, as_json=as_json)
-            continue
+                code = _show(path, result, options, allowed.spent, as_json=as_json)
         except (OverBudget, MemoryError) as problem:
             message = f"unknown: the history was not read: {allowed.too_little(problem)}"
-            failed = Judged(path=str(path), verdict=Valid.UNKNOWN, message=message)
+            code = _show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json)
         except UsageError as problem:
-            failed = Judged(path=str(path), verdict=None, error=str(problem))
+            code = _show_error(path, None, str(problem), as_json=as_json)
         except RecursionError:
-            failed = Judged(path=str(path), verdict=None, error=f"{path} is nested too deeply to be judged")
+            code = _show_error(path, None, f"{path} is nested too deeply to be judged", as_json=as_json)
         except Exception as problem:
             error = f"{path} could not be judged: {type(problem).__name__}: {problem}"
-            failed = Judged(path=str(path), verdict=Valid.HARNESS_ERROR, error=error)
-        codes.append(failed.exit_code)
-        _show(failed, None, as_json=as_json)
+            code = _show_error(path, Valid.HARNESS_ERROR, error, as_json=as_json)
+        codes.append(code)
     return exits.worst(codes)
 
 
@@ -114,76 +108,55 @@ def _each_history(paths: tuple[Path, ...]) -> Iterator[tuple[Path, bool]]:
             )
 
 
-class Judged(msgspec.Struct, frozen=True, kw_only=True):
-    """The result for one history.
-
-    If the history could not be read, `verdict` is None and `error` says why.
-
-    The following fields are set only for histories of other tools. `format` names the tool, and `model` the type of
-    data. `took` says how the file was interpreted.
-    """
-
-    version: int = run_files.VERSION
-    path: str
-    format: str = ""
-    model: str = ""
-    took: str = ""
-    verdict: Valid | None
-    message: str = ""
-    results: dict[str, Verdict] = {}
-    obligations: tuple[Obligation, ...] = ()
-    error: str | None = None
-    seconds: dict[str, float] = {}
-    """How many seconds it took to read the file, and to run each checker."""
-
-    @property
-    def exit_code(self) -> int:
-        return exits.USAGE if self.verdict is None else exits.OF[self.verdict]
+UNREAD: dict[str, Any] = {"format": "", "model": "", "took": "", "error": None, "seconds": {}}
+"""The values of `--json` for a history that was not read."""
 
 
-def _described(path: Path, result: Checked, options: FormatOptions, allowed: ResourceLimits) -> Judged:
-    read = result.read
-    names = "--format, --model or --initial" if "initially" in read.message else "--format or --model"
-    remedy = (
-        f"; if that is wrong, add {names}"
-        if read.message and not options.model and "--" not in read.message
-        else ""
-    )
-    return Judged(
-        path=str(path),
-        format=read.format,
-        model=read.model,
-        took=read.message + remedy,
-        verdict=result.verdict,
-        message=result.message,
-        results={v.checker: v for v in result.checks},
-        obligations=result.obligations,
-        seconds=allowed.spent,
-    )
-
-
-def _show(judged: Judged, result: Checked | None, *, as_json: bool) -> None:
-    if judged.error is not None:
-        screen.note(f"sunder: {short(judged.error, 2_000)}")
+def _show(
+    path: Path,
+    result: Result,
+    options: FormatOptions = GUESS,
+    seconds: Mapping[str, float] = {},
+    *,
+    as_json: bool,
+) -> int:
+    """Prints the result for one history, and returns its exit code. `seconds` is the time of each step."""
+    reading, message, more = result.reading, result.message, {**UNREAD, "seconds": seconds}
+    if reading is not None:
+        took = reading.message
+        if took and not options.model and "--" not in took:
+            names = "--format, --model or --initial" if "initially" in took else "--format or --model"
+            took += f"; if that is wrong, add {names}"
+        more |= {"format": reading.format, "model": reading.model, "took": took}
     if as_json:
-        screen.json(judged)
-    elif judged.verdict is not None and judged.error is None:
-        screen.prose(screen.headline(judged.verdict, judged.message))
-        screen.out(f"    {judged.path}")
-        if judged.took:
-            screen.prose(f"    {judged.took}")
-        if result is not None and result.read.history.large:
-            total, reading = sum(judged.seconds.values()), judged.seconds["read"]
-            screen.out(f"    judged in {total:.1f} s, including {reading:.1f} s for reading")
-        for name, verdict in judged.results.items():
-            measured = "" if verdict.judged else " (measured only)"
-            reason = "" if verdict.reason in judged.message else verdict.reason
-            screen.prose(f"    {name:20} {verdict.valid}{measured}  {reason}".rstrip())
-            if summary := verdict.evidence.get("summary"):
-                screen.prose(f"    {'':20} {summary}")
-        if result is not None:
-            for text in explain_worst(result.checks, result.read.history, judged.message, result.obligations):
-                screen.prose(f"    {text}")
+        screen.json(output.project(result, output.CHECK, path=str(path), **more))
+        return exits.OF[result.verdict]
+    screen.prose(screen.headline(result.verdict, message))
+    screen.out(f"    {path}")
+    if more["took"]:
+        screen.prose(f"    {more['took']}")
+    if result.history.large:
+        screen.out(
+            f"    judged in {sum(seconds.values()):.1f} s, including {seconds['read']:.1f} s for reading"
+        )
+    for verdict in result.checks:
+        measured = "" if verdict.judged else " (measured only)"
+        reason = "" if verdict.reason in message else verdict.reason
+        screen.prose(f"    {verdict.checker:20} {verdict.valid}{measured}  {reason}".rstrip())
+        if summary := verdict.evidence.get("summary"):
+            screen.prose(f"    {'':20} {summary}")
+    for text in explain_worst(result.checks, result.history, message, result.obligations):
+        screen.prose(f"    {text}")
+    return exits.OF[result.verdict]
+
+
+def _show_error(path: Path, verdict: Valid | None, error: str, *, as_json: bool) -> int:
+    """Prints why a history was not judged, and returns the exit code. An unreadable history has no verdict."""
+    screen.note(f"sunder: {short(error, 2_000)}")
+    if as_json:
+        more = {**UNREAD, "path": str(path), "verdict": verdict, "error": error}
+        screen.json(output.project(Result(verdict=Valid.UNKNOWN, message=""), output.CHECK, **more))
+    return exits.USAGE if verdict is None else exits.OF[verdict]
 
 
 @contextmanager
@@ -195,12 +168,12 @@ def progress_on(file: Path) -> Generator[Callable[[str], None]]:
         yield lambda text: show(lambda: text)
 
 
-def note_remarks(path: Path, result: Checked) -> None:
+def note_remarks(path: Path, result: Result) -> None:
     """Prints remarks about a history, such as that its last line is incomplete."""
-    history = result.read.history
+    history = result.history
     if history.torn:
         screen.note(f"{path}: ignored the incomplete last line: {history.torn}")
-    if result.read.format == SUNDER and history.header.workload:
+    if result.reading and result.reading.format == SUNDER and history.header.workload:
         from sunder.workloads import WORKLOADS
 
         if history.header.workload not in WORKLOADS:

@@ -14,9 +14,11 @@ from sunder.harness.compare.measured import summary
 from sunder.harness.compare.page import page
 from sunder.harness.compare.picture import NARROW, WIDE, picture
 from sunder.harness.config import plugins
+from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
-from sunder.harness.report import results
-from sunder.harness.report.recording import Recording
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import Recording
+from sunder.harness.results.running import Interrupted, run_in_folder
 
 PAGE = "index.html"
 PICTURES = {"picture.svg": WIDE, "picture-narrow.svg": NARROW}
@@ -53,33 +55,28 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
 def _write(rows: list[measured.Row], output: Path, command: str) -> None:
     with writing(output):
         output.mkdir(parents=True, exist_ok=True)
-        results.write_file(output / PAGE, page(rows, output, command))
+        run_folder.write_file(output / PAGE, page(rows, output, command))
         if split := measured.splits(rows):
             for name, width in PICTURES.items():
-                results.write_file(output / name, picture(split, width, alone=True))
+                run_folder.write_file(output / name, picture(split, width, alone=True))
 
 
 def _record(settings: Settings) -> None:
     """Runs the test and saves it, without printing its verdict, because a comparison only measures."""
-    from sunder.harness.config.build import run_settings
-
-    recording = Recording.begin(settings)
+    test, recording = build_test(settings), Recording.begin(settings)
     running.announce(settings)
     try:
-        with running.progress_line() as progress:
-            recording.save_all(run_settings(settings, folder=recording.folder, progress=progress))
-    except Exception as problem:
-        if isinstance(problem, UsageError | MachineProblem):
-            recording.discard()
-            raise
-        running.failed(recording, problem, as_json=False)
-    except BaseException:  # the user interrupted the run
+        result = run_in_folder(test, recording, watch=running.watch_run)
+    except Interrupted:  # a part of a run must not be measured
         recording.discard()
         raise
-    running.note_problems(recording)
+    if result.recorded.journal:
+        recording.note_problems()
+    else:  # the harness raised an exception
+        running.print_result(recording, result, as_json=False)
 
 
-def _run(design: plan.Design, output: Path, seed: int) -> results.Saved | str:
+def _run(design: plan.Design, output: Path, seed: int) -> run_folder.SavedRun | str:
     """Returns the finished run of a design, or the reason why there is none. Runs the test if no saved run can be measured."""
     try:
         settings = plan.settings(design, output, seed)

@@ -20,7 +20,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.report.explanation import anomalies_in
+from sunder.harness.results.explanation import anomalies_in
 
 MEASURED_MAX = 3
 
@@ -51,9 +51,9 @@ def explain(
         sunder explain runs/latest --checkers lost_writes --anomaly 2
     """
     if checkers is None and (path if path.is_dir() else path.parent).joinpath(run_files.SETTINGS).is_file():
-        from sunder.harness.report import results
+        from sunder.harness.results import run_folder
 
-        checkers = results.read_run(path).settings.checkers or None
+        checkers = run_folder.read_run(path).settings.checkers or None
     with allowed.history():
         result = check_file(
             path, checkers or (), options, partial=partial, allowed=allowed, progress=progress_on

@@ -11,9 +11,9 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.archives import SUFFIX
 from sunder.harness.judging.histories import read_history
 from sunder.harness.judging.sources import history_file
-from sunder.harness.report import results
-from sunder.harness.report.next_steps import loading, next_commands
 from sunder.harness.reproduce import capsule as capsules
+from sunder.harness.results import run_folder
+from sunder.harness.results.next_steps import loading, next_commands
 from sunder.history.formats import export as formats
 from sunder.history.history import Malformed
 
@@ -68,12 +68,12 @@ def capsule(path: Path, output: Path | None) -> int:
     """
     if path.suffix == SUFFIX:
         raise UsageError(f"{path} is a capsule already: send it as it is")
-    folder = results.find_run(path).resolve()
+    folder = run_folder.find_run(path).resolve()
     file = output or Path(f"{folder.parent.name}-{folder.name}{SUFFIX}")
     count = capsules.pack(folder, file)
-    saved = results.read_run(folder)
+    saved = run_folder.read_run(folder)
     screen.out(f"{file}  {file.stat().st_size / 1e6:.1f} MB, {count} files")
-    screen.out(f"    {saved.results.message if saved.results else 'no verdict'}")
+    screen.out(f"    {saved.result.message if saved.result else 'no verdict'}")
     screen.out(f"open     sunder report {file}")
     screen.out(f"judge    sunder check {file}")
     commands = dict(next_commands(file, saved.settings))

@@ -15,7 +15,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import REGISTRIES
-from sunder.harness.report import next_steps
+from sunder.harness.results import next_steps
 
 KINDS = ("workload", "checker", "system")
 

@@ -14,9 +14,10 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
 from sunder.harness.judging.resource_limits import ResourceLimits
+from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.report import results
-from sunder.harness.report.recording import write_report
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import write_report
 
 
 @click.command()
@@ -79,28 +80,27 @@ def _is_bare_history(path: Path) -> bool:
 
 
 def _of_run(path: Path, output: Path | None) -> Path:
-    results.refuse_links(results.find_run(path))
-    saved = results.read_run(path)
+    run_folder.refuse_links(run_folder.find_run(path))
+    saved = run_folder.read_run(path)
     history = read_journal(saved.folder / run_files.HISTORY)
-    if saved.results is None or not saved.results.results:
-        found = results.build_results(history.header, judge(history, saved.settings.checkers))
-        saved = replace(saved, results=found)
-    logs = results.read_logs(saved.folder)
-    return write_report(saved, history, logs, command=results.repeating(saved), output=output)
+    if saved.result is None or not saved.result.checks:
+        saved = replace(saved, result=build_result(judge(history, saved.settings.checkers), history))
+    logs = run_folder.read_logs(saved.folder)
+    return write_report(saved, history, logs, command=run_folder.repeating(saved), file=output)
 
 
 def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:
-    from sunder.harness.report.next_steps import Step
-    from sunder.harness.report.page import render
+    from sunder.harness.results.next_steps import Step
+    from sunder.harness.results.report.page import render
 
     file = sources.history_file(path)
     with allowed.history():
         result = check_file(path, options=options, allowed=allowed, progress=progress_on)
-    history = result.read.history
+    history = result.history
     with allowed.history(), allowed.step("report"):
         page = render(
             history,
-            results.build_results(history.header, result),
+            result,
             {},
             title=file.name,
             command="",
@@ -112,5 +112,5 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
             ],
         )
     target = output or file.with_name(f"{file.name}.html")
-    results.write_file(target, page)
+    run_folder.write_file(target, page)
     return target

@@ -8,38 +8,39 @@ import signal
 import subprocess
 import sys
 import time
-import traceback
 from collections import Counter
 from collections.abc import Callable, Generator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
-from sunder.checkers.obligations import Obligation
 from sunder.checkers.registry import GUARANTEES
-from sunder.checkers.verdict import Valid, Verdict
+from sunder.checkers.verdict import Valid
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
+from sunder.harness.config.build import build_test
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import DATABASES
-from sunder.harness.config.settings import BUILT_IN, REPEATABLE, Settings
-from sunder.harness.core.outcome import Outcome, Progress
+from sunder.harness.config.registry import DATABASES, find_world
+from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.progress import Progress
 from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import agreement, costs, coverage, next_steps, results
-from sunder.harness.report.explanation import explain_worst
-from sunder.harness.report.recording import Recording
-from sunder.harness.report.wording import count
+from sunder.harness.results import coverage, next_steps, output
+from sunder.harness.results.explanation import explain_worst
+from sunder.harness.results.recording import Recording
+from sunder.harness.results.report import agreement, costs
+from sunder.harness.results.running import Interrupted, run_in_folder
+from sunder.harness.results.wording import count
 from sunder.history.history import History
-from sunder.history.op import Header
 
 GROUPS = {
     "What to test": "system options client plugins workload checkers waive preset mutant",
@@ -125,28 +126,6 @@ def run(
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json)
 
 
-class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a run, as `--json` prints it.
-
-    `mutant` is the planted bug, if any. `addresses` has the addresses of nodes that were left running. `again` is the
-    result of a second run: `same`, or the first difference.
-    """
-
-    version: int = run_files.VERSION
-    path: str
-    verdict: Valid
-    message: str
-    seed: int | None
-    fingerprints: tuple[str, ...] = ()
-    results: dict[str, Verdict] = {}
-    obligations: tuple[Obligation, ...] = ()
-    report: str
-    command: str
-    again: str | msgspec.UnsetType = msgspec.UNSET
-    mutant: str | msgspec.UnsetType = msgspec.UNSET
-    addresses: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
-
-
 def repeat_with_mutant(mutant: str) -> int:
     """Runs the current command line again in a new process whose store has this planted bug.
 
@@ -179,63 +158,19 @@ def wait_for(command: list[str], environment: Mapping[str, str]) -> int:
 
 
 def execute(settings: Settings, *, as_json: bool) -> int:
-    """Runs one test in a new run folder and prints its result.
+    """Runs one test in a new run folder and prints its result."""
+    from sunder.harness.reproduce.determinism import confirm_failure
 
-    If a run in the simulator fails, repeats it to check that the same seed gives the same history.
-    """
-    from sunder.harness.config.build import run_settings
-    from sunder.harness.reproduce.determinism import SAME
-    from sunder.harness.worlds.vm import recordings
-
-    recording = Recording.begin(settings)
-    folder = recording.folder
+    test, recording = build_test(settings), Recording.begin(settings)
     announce(settings)
     try:
-        with processes.interruptible(), progress_line() as progress:
-            outcome = run_settings(settings, folder=folder, progress=progress)
-    except KeyboardInterrupt:
-        return interrupted(recording, as_json=as_json)
-    except Exception as problem:
-        if (folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):
-            return failed(recording, problem, as_json=as_json)
-        recording.discard()
-        raise
-    found = recording.save(outcome)
-    again, stopped = None, False
-    if (outcome.trace or settings.world == "vm") and found.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
-        try:
-            again, outcome = run_again(settings, outcome)
-            if again == SAME:
-                recordings.delete_recordings(folder)
-            elif recordings.find_recordings(folder):
-                screen.note(
-                    "the run folder has a recording of the emulated machine, so `sunder replay` can repeat this run exactly"
-                )
-            recording.environment["again"] = again
-            found = recording.save(outcome)
-        except KeyboardInterrupt:
-            screen.note("interrupted during the second run: the result of the first run is still valid")
-            stopped = True
-    recording.report(outcome.history, found, outcome.logs)
-    if "\n" in found.error:  # `print_result` leaves out errors with several lines
-        screen.lines(found.error, sys.stderr)
-    print_result(recording, found, outcome.history, as_json=as_json, again=again)
-    return exits.INTERRUPTED if stopped else exits.OF[found.verdict]
-
-
-def run_again(settings: Settings, outcome: Outcome) -> tuple[str, Outcome]:
-    """Runs the test again in another process, and compares the two runs.
-
-    Returns two values: the result of the comparison (`same` or the first difference), and the outcome of the first run.
-    If the runs differ, a harness error is added to this outcome.
-    """
-    from sunder.harness.campaign.scheduler import EXECUTE
-    from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
-
-    with closing(SecondProcess(EXECUTE)) as second, screen.line() as show:
-        show(lambda: "running the same seed again, to check that it gives the same history")
-        again = second.compare(outcome, settings)
-    return again, outcome if again == SAME else add_verdict(outcome, again)
+        result = run_in_folder(test, recording, watch=watch_run, confirm=confirm_failure)
+    except Interrupted as stop:
+        if stop.result is not None:
+            print_result(recording, stop.result, as_json=as_json)
+        return exits.INTERRUPTED
+    print_result(recording, result, as_json=as_json)
+    return exits.OF[result.verdict]
 
 
 def announce(settings: Settings) -> None:
@@ -250,17 +185,17 @@ def announce(settings: Settings) -> None:
         f"{settings.time_seconds:g} s in {settings.world}{mutant}; seed {settings.seed}",
         sys.stderr,
     )
-    if settings.world not in REPEATABLE:
+    if not find_world(settings.world).deterministic:
         screen.note(
             "The seed repeats the operations and faults of this run. On real nodes their timing and order still vary."
         )
 
 
 @contextmanager
-def progress_line() -> Generator[Callable[[Progress], None]]:
-    """Yields a callback for the runner that shows the progress in one line."""
+def watch_run() -> Generator[Callable[[Progress], None]]:
+    """Yields a callback for the runner that shows the progress in one line. Meanwhile, SIGTERM acts like Ctrl-C."""
     began: tuple[float, float] | None = None
-    with screen.line() as show:
+    with processes.interruptible(), screen.line() as show:
 
         def report(progress: Progress) -> None:
             nonlocal began
@@ -280,7 +215,6 @@ def describe(p: Progress, pace: float | None = None) -> str:
 
     `pace` is the number of real seconds for each second of the run.
 
-    >>> from sunder.harness.run.test import Progress
     >>> describe(Progress(phase="safety", seconds=20, total_seconds=60, ok=1500, fail=95, info=5, faults=("pause", "skew")), 0.15)
     'safety   20 of 60 s, 6s left  1500 ok 95 fail 5 info  80 a second  faults: pause, skew'
     >>> describe(Progress(phase="safety", seconds=102, total_seconds=60, ok=3060), 1.0)
@@ -303,101 +237,33 @@ def describe(p: Progress, pace: float | None = None) -> str:
     return "  ".join(words)
 
 
-def interrupted(recording: Recording, *, as_json: bool) -> int:
-    """Judges and reports the incomplete history of an interrupted run."""
-    from sunder.harness.judging.verdicts import judge
-    from sunder.history import journal
-    from sunder.nemeses import schedule as schedules
-
-    folder = recording.folder
-    if not (folder / run_files.HISTORY).is_file():
-        screen.note(
-            f"interrupted, so this run has no history and no verdict: repeat it with `{recording.command}`"
-        )
-        return exits.INTERRUPTED
-    screen.note("interrupted: judging the history so far")
-    try:
-        history = journal.read_journal(folder / run_files.HISTORY)
-        decision = judge(history)
-    except Exception:
-        screen.note(f"the history so far could not be judged; it is in {folder}")
-        return exits.INTERRUPTED
-    bad = decision.verdict is Valid.INVALID
-    found = msgspec.structs.replace(
-        results.build_results(history.header, decision),
-        verdict=Valid.INVALID if bad else Valid.UNKNOWN,
-        message=f"Interrupted after {len(history)} events; {decision.message if bad else 'no anomaly so far'}",
-    )
-    recording.environment["interrupted"] = True
-    recording.conclude(
-        found, {run_files.SCHEDULE: schedules.encode_schedule(schedules.Schedule.from_history(history))}
-    )
-    recording.report(history, found, results.read_logs(folder))
-    print_result(recording, found, history, as_json=as_json, replayable=bad)
-    return exits.INTERRUPTED
-
-
-def failed(recording: Recording, problem: Exception, *, as_json: bool) -> int:
-    """Saves a run in which the harness raised an exception, with the traceback."""
-    first_line = next(iter(str(problem).splitlines()), "")
-    message = f"The harness failed: {type(problem).__name__}{f': {first_line}' if first_line else ''}"
-    found = results.Results(
-        verdict=Valid.HARNESS_ERROR,
-        message=message,
-        seed=recording.settings.seed or 0,
-        error="".join(traceback.format_exception(problem)),
-    )
-    recording.conclude(found)
-    screen.lines(found.error, sys.stderr)
-    print_result(recording, found, History(Header(), ()), as_json=as_json, replayable=False)
-    return exits.HARNESS_ERROR
-
-
-def print_result(
-    recording: Recording,
-    found: results.Results,
-    history: History,
-    *,
-    as_json: bool,
-    replayable: bool = True,
-    again: str | None = None,
-) -> None:
+def print_result(recording: Recording, result: Result, *, as_json: bool) -> None:
     """Prints the verdict, the witness, the path of the report, and commands for the next steps."""
-    note_problems(recording)
-    folder, settings = recording.folder, recording.settings
+    if "\n" in result.error:  # the message leaves out errors with several lines
+        screen.lines(result.error, sys.stderr)
+    recording.note_problems()
+    folder, settings, history, again = recording.folder, recording.settings, result.history, result.again
+    report = folder / run_files.REPORT
     addresses: dict[str, str] = recording.environment.get("addresses") or {}
     if as_json:
-        ended = Ended(
-            path=str(folder),
-            verdict=found.verdict,
-            message=found.message,
-            seed=settings.seed,
-            fingerprints=found.fingerprints,
-            results={v.checker: v for v in found.results},
-            obligations=found.obligations,
-            report=str(folder / run_files.REPORT),
-            command=recording.command,
-            again=again or msgspec.UNSET,
-            mutant=settings.mutant or msgspec.UNSET,
-            addresses=addresses or msgspec.UNSET,
-        )
-        screen.json(ended)
+        more = {"report": str(report), "command": recording.command, "mutant": settings.mutant}
+        screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
-    print_verdict(found, history)
-    if found.verdict is Valid.UNKNOWN:
+    print_verdict(result)
+    if result.verdict is Valid.UNKNOWN:
         for error in common_errors(history):
             screen.prose(f"    error: {error}")
-    if tested := coverage.in_words(history, found.obligations, found.results):
+    if tested := coverage.in_words(history, result.obligations, result.checks):
         screen.prose(f"tested   {tested}")
-    if cost := costs.read_costs(found.results):
+    if cost := costs.read_costs(result.checks):
         screen.out(f"down     {costs.in_words(cost)}")
-    if time := agreement.read_agreement(found.results):
+    if time := agreement.read_agreement(result.checks):
         screen.out(f"agreed   {agreement.in_words(time)}")
-    for verdict in found.results:
+    for verdict in result.checks:
         if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")
     if settings.mutant is not None:
-        caught = "was found" if found.verdict is Valid.INVALID else "was not found by this run"
+        caught = "was found" if result.verdict is Valid.INVALID else "was not found by this run"
         screen.out(f"mutant   the planted bug {settings.mutant} {caught}")
     for node, address in addresses.items():
         screen.out(f"running  {node}  {address}")
@@ -411,27 +277,20 @@ def print_result(
             if again == SAME
             else f"again    A SECOND RUN DIFFERED: {again}"
         )
-    report = folder / run_files.REPORT
     screen.out(f"report   {report}" if report.is_file() else f"folder   {folder}")
     screen.out(f"repeat   {recording.command}")
-    if found.verdict is Valid.INVALID:
+    if result.verdict is Valid.INVALID:
         for word, next_command in next_steps.next_commands(folder, settings):
             screen.out(f"{word:8} {next_command}")
-    elif settings.world != "sim" and replayable:
+    elif not find_world(settings.world).simulated and result.recorded.journal:
         screen.out(f"replay   {dict(next_steps.next_commands(folder, settings))['replay']}")
 
 
-def print_verdict(found: results.Results, history: History) -> None:
+def print_verdict(result: Result) -> None:
     """Prints the verdict, and explains the worst anomaly."""
-    screen.prose(screen.headline(found.verdict, found.message))
-    for text in explain_worst(found.results, history, found.message, found.obligations):
+    screen.prose(screen.headline(result.verdict, result.message))
+    for text in explain_worst(result.checks, result.history, result.message, result.obligations):
         screen.prose(f"    {text}")
-
-
-def note_problems(recording: Recording) -> None:
-    """Prints what is missing in the run folder."""
-    for problem in recording.problems:
-        screen.lines(problem, sys.stderr)
 
 
 def common_errors(history: History) -> list[str]:

@@ -5,25 +5,20 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 
 from sunder.harness.campaign.config import budget_of
-from sunder.harness.cli.commands import replay
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import UsageError
-from sunder.harness.config.settings import REPEATABLE, Settings
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
-from sunder.harness.report import next_steps, results
-from sunder.harness.report.charts.fault_text import describe_fault
-from sunder.harness.report.recording import Recording
-from sunder.harness.reproduce import emitting, inputs, smallest
-from sunder.harness.reproduce.regression import Failure
+from sunder.harness.reproduce import emitting, inputs, replaying, smallest
 from sunder.harness.reproduce.shrinking import Shrunk, constants
-from sunder.harness.reproduce.smallest import WHERE
+from sunder.harness.results import next_steps
+from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.nemeses.schedule import TimedFault, TimedOp
 
 
@@ -60,47 +55,24 @@ def shrink(
     if emit is not None:
         emitting.check_writable(emit)
     source = inputs.read(path)
-    if source.results is None:
-        raise UsageError(
-            f"{path} does not say which failure to look for: run it with `sunder replay {path}`, or give a run folder"
-        )
-    if not results.signatures(source.results.results):
-        raise UsageError(
-            f"{path} shows no failure, so there is nothing to shrink: choose a run that is invalid"
-        )
+    wanted = source.choose_failures(anomaly)
     if source.settings.mutant is not None and apply.current() is None:
         return running.repeat_with_mutant(source.settings.mutant)
-    wanted = _wanted(source, anomaly)
-    replay.note_changes(source.environment)
+    replaying.note_changes(source.environment)
     settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
     return conclude(source, settings, shrunk, emit)
 
 
-def _wanted(source: inputs.Input, anomaly: str | None) -> list[Failure]:
-    """Returns the failures of which the smaller schedule must show one: only the failure that the user named or, by
-    default, all failures of the run, the worst first.
-
-    Raises UsageError if the run does not show the failure that the user named.
-    """
-    known = source.failures()
-    if anomaly is None:
-        return known
-    if named := [failure for failure in known if anomaly in (failure[0], "/".join(failure[:2]))]:
-        return named[:1]
-    names = dict.fromkeys("/".join(s[:2]) for s in known)
-    raise UsageError(f"{source.name} shows no {anomaly!r}: choose one of {', '.join(names)}")
-
-
 def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Path | None) -> int:
     """Prints the smaller schedule and saves a run of it. Also writes a regression test if the user asked for one."""
-    last = shrunk.outcome
+    last, world = shrunk.result, find_world(settings.world)
     if last is None:
         if shrunk.interrupted:
             screen.note(
                 f"interrupted after {shrunk.attempts} attempts, before a smaller schedule was confirmed"
             )
             return exits.INTERRUPTED
-        screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}  {WHERE[settings.world]}: {shrunk.why}")
+        screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}  {world.where}: {shrunk.why}")
         return exits.UNKNOWN
     if shrunk.interrupted:
         screen.note("interrupted: this is the smallest schedule so far")
@@ -120,20 +92,18 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
             screen.prose(f"{'':15}without it {instead[id(event)]}")
     for name, value in constants(shrunk.schedule).items():
         screen.prose(f"    with the store's constant {name} = {value}")
-    running.print_verdict(results.of(last), last.history)
-    if settings.world not in REPEATABLE:
+    running.print_verdict(last)
+    if not world.deterministic:
         repeated = (
             "" if shrunk.schedule.faults else "; each attempt repeats the operations many times, on new keys"
         )
         screen.out(f"rate     the smaller schedule failed in {shrunk.rate}{repeated}")
     test = emitting.write_test(source, settings, shrunk, emit) if emit is not None else None
-    saved = Recording.begin(msgspec.structs.replace(settings, seed=last.seed), repeats="small")
-    saved.environment["shrunk_from"] = source.name
-    saved.save_all(last)
-    running.note_problems(saved)
+    saved = smallest.save(source, settings, last)
+    saved.note_problems()
     screen.out(f"report   {saved.folder / run_files.REPORT}")
     screen.out(f"replay   {saved.command}")
-    if source.settings.world != settings.world == "sim":
+    if source.settings.world != settings.world and world.simulated:
         screen.out(f"confirm  {saved.command} --world {source.settings.world} --times 3")
     if test is None:
         screen.out(f"test     {dict(next_steps.next_commands(saved.folder, settings))['shrink']}")

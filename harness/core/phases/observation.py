@@ -11,8 +11,8 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
-from sunder.harness.core.outcome import Progress
 from sunder.harness.core.phases.load import Load
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.properties import Violated, properties_of
 from sunder.harness.core.session import Session
 from sunder.workloads.connection import Definite, Indefinite

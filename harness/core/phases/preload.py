@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.health.preload import ReadBack
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.outcome import Progress
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session
 from sunder.history.op import READER
 from sunder.workloads.connection import Connection, Definite, Indefinite

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -88,6 +89,7 @@ class Docker(ContainerWorld):
     """Runs each node in a container of the local Docker engine."""
 
     name = "docker"
+    where = "in containers"
 
     containers: tuple[str, ...] = ()
     """The names of running containers. They are the nodes, and continue after the test."""
@@ -131,3 +133,20 @@ class Docker(ContainerWorld):
         from sunder.harness.worlds.containers.provider import examine_containers
 
         return examine_containers()
+
+    @classmethod
+    def why_unavailable(cls) -> str:
+        """With SUNDER_REQUIRE_DOCKER=1, tests in containers fail if Docker is missing, instead of being skipped."""
+        if os.environ.get("SUNDER_NO_DOCKER") == "1":
+            return "SUNDER_NO_DOCKER=1"
+        if os.environ.get("SUNDER_REQUIRE_DOCKER") == "1":
+            return ""
+        from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
+        from sunder.harness.worlds.containers.image import current
+
+        try:
+            with open_engine() as client:
+                current(client)
+        except DockerProblem as trouble:
+            return str(trouble)
+        return ""

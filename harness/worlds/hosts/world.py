@@ -24,6 +24,8 @@ class Ssh(RealWorld):
     """Runs each node on a host that this machine reaches over SSH."""
 
     name = "ssh"
+    where = "on hosts over SSH"
+    is_shared = True
 
     hosts: str | None = None
     """The YAML file that lists the hosts (`sunder docs ssh`)."""

@@ -20,6 +20,9 @@ class Kubernetes(RealWorld):
     """Tests the database in the pods of a Kubernetes cluster (`sunder docs kubernetes`)."""
 
     name = "kubernetes"
+    where = "in the pods"
+    is_shared = True
+    restarts_nodes = True
 
     pods: str | None = None
     """The label of the pods, such as `app=db`, or their StatefulSet."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import unknown
@@ -24,9 +24,6 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, kw_only=True)
 class RealWorld(World):
     """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
-
-    is_disposable: ClassVar[bool] = False
-    """Whether sunder makes new machines for each run. Their data directories are then in memory."""
 
     def provide(self, test: Test, folder: Path) -> Provider:
         """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""

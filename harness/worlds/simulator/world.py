@@ -37,6 +37,7 @@ class Simulator(World):
     """Runs a `Simulated` database much faster than real time. The seed decides everything."""
 
     name = "sim"
+    where = "in the simulator"
     simulated = True
     deterministic = True
 

@@ -28,8 +28,8 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
-from sunder.harness.core.outcome import Progress
 from sunder.harness.core.plan import Seeds
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.runner import run_phases
 from sunder.harness.core.session import open_session
 from sunder.harness.core.test import Test

@@ -33,9 +33,3 @@ def is_known(recording: Path, known: Path) -> bool:
 def _digest(file: Path) -> str:
     with file.open("rb") as opened:
         return hashlib.file_digest(opened, "sha256").hexdigest()
-
-
-def delete_recordings(folder: Path) -> None:
-    """Deletes the recordings in a run folder."""
-    for recording in find_recordings(folder):
-        recording.unlink()

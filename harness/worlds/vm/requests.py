@@ -14,9 +14,10 @@ from sunder.harness.config import own_files, plugins
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
-from sunder.harness.core.outcome import Progress, Recorded
 from sunder.harness.core.plan import FOREVER, list_seeds
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
+from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.provider import pack
@@ -93,15 +94,17 @@ def record_in_emulated_machine(
     return recorded
 
 
-def shell(settings: Settings, schedule: schedules.Schedule | None, until_seconds: float) -> None:
+def shell(test: Test, until_seconds: float) -> None:
     """Repeats a run up to this time, and opens a shell in the machine."""
+    settings = make_settings(test)
     shell = msgspec.msgpack.encode(Continuation(seed=None))
-    requests = [*_requests(settings, schedule, until_seconds), shell]
+    requests = [*_requests(settings, test.schedule, until_seconds), shell]
     saved.shell(*_prepared(settings), requests, screen.note)
 
 
-def prepare(settings: Settings, until_seconds: float) -> None:
+def prepare(test: Test, until_seconds: float) -> None:
     """Saves the state of the machine at this time of a run, so that all branches can start from it."""
+    settings = make_settings(test)
     saved.prepare_machine(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
 
 

@@ -45,7 +45,7 @@ ENGINE = "engine"
 """The name of the saved state in which only the Docker engine has started."""
 
 
-OUTSIDE = tuple(f"harness/{name}" for name in ("campaign", "cli", "compare", "report", "reproduce", "web"))
+OUTSIDE = tuple(f"harness/{name}" for name in ("campaign", "cli", "compare", "reproduce", "results", "web"))
 """The parts of sunder that the machine does not need. Changes to them affect neither saved states nor histories."""
 
 

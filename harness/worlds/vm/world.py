@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from sunder.harness.core.outcome import Progress, Recorded
+from sunder.harness.common import screen
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
+from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.simulator.world import Simulated
-from sunder.harness.worlds.vm.recordings import delete_recordings
+from sunder.harness.worlds.vm.recordings import find_recordings
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -19,7 +22,9 @@ class Emulator(ContainerWorld):
     """Runs any database in an emulated machine, which repeats a run byte for byte (`sunder docs vm`)."""
 
     name = "vm"
+    where = "in the emulated machine"
     deterministic = True
+    is_slow = True
 
     def problems(self, test: Test) -> Iterator[str]:
         if isinstance(test.database, Simulated):
@@ -37,8 +42,32 @@ class Emulator(ContainerWorld):
 
         return record_in_emulated_machine(test, folder, progress)
 
-    def discard_evidence(self, folder: Path) -> None:
-        delete_recordings(folder)
+    @classmethod
+    def why_unavailable(cls) -> str:
+        from sunder.harness.worlds.vm.doctor import emulator_problem
+
+        return emulator_problem()
+
+    @classmethod
+    def runs_max(cls) -> int:
+        from sunder.harness.worlds.vm.machine import MEMORY_MB
+
+        memory_mb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20
+        return max(1, memory_mb // (MEMORY_MB + 1024))
+
+    def find_evidence(self, folder: Path) -> list[Path]:
+        return find_recordings(folder)
+
+    def open_shell(self, test: Test, seconds: float) -> None:
+        from sunder.harness.worlds.vm import requests
+
+        screen.note(f"repeating the run up to {seconds:g} s")
+        requests.shell(test, seconds)
+
+    def prepare_branches(self, test: Test, seconds: float) -> None:
+        from sunder.harness.worlds.vm import requests
+
+        requests.prepare(test, seconds)
 
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.vm.doctor import examine_emulator

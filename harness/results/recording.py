@@ -7,6 +7,7 @@ import html
 import os
 import shlex
 import shutil
+import sys
 import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,16 +15,19 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from sunder.checkers.verdict import Valid
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
-from sunder.harness.core.outcome import Outcome
 from sunder.harness.judging import run_files
-from sunder.harness.report import environment as surroundings
-from sunder.harness.report import next_steps, results
-from sunder.harness.report.page import render
+from sunder.harness.judging.result import Result
+from sunder.harness.results import environment as surroundings
+from sunder.harness.results import next_steps, output, run_folder
+from sunder.harness.results.report.page import render
 from sunder.history.history import History
 from sunder.nemeses import schedule as schedules
 
@@ -53,7 +57,7 @@ class Recording:
         """The shell command that repeats the run."""
         if self.is_replay:
             return dict(next_steps.next_commands(self.folder, self.settings))["replay"]
-        return results.command_of(self.settings, self.variables, folder=self.folder)
+        return run_folder.command_of(self.settings, self.variables, folder=self.folder)
 
     @classmethod
     def begin(cls, settings: Settings, *, repeats: str = "", campaign: str = "") -> Recording:
@@ -77,55 +81,61 @@ class Recording:
         if settings.faults is not None:
             files[run_files.FAULTS] = f"{settings.faults}\n".encode()
         try:
-            results.write_files(folder, files)
+            run_folder.write_files(folder, files)
         except OSError as problem:
             with contextlib.suppress(OSError):
                 recording.discard()
             raise _unwritable(folder, problem) from None
         return recording
 
-    def save(self, outcome: Outcome) -> results.Results:
-        """Writes the verdict and everything that the run recorded. Returns the results."""
-        found = results.of(outcome)
-        self.environment |= {**outcome.environment, "duration_seconds": round(outcome.duration_seconds, 3)}
-        if outcome.trace:
-            self.environment["trace"] = outcome.trace
-        more: dict[str, bytes | str] = {run_files.SCHEDULE: schedules.encode_schedule(outcome.schedule)}
-        more |= {f"{run_files.NODES}/{node}.log": log for node, log in outcome.logs.items()}
+    def save(self, result: Result) -> Result:
+        """Writes the verdict and everything that the run recorded. Returns the result, which now knows its folder."""
+        recorded = result.recorded
+        known = {"scheduled": result.repeated is not None, "trace": recorded.trace, "again": result.again}
+        self.environment |= {**recorded.environment, "duration_seconds": round(result.seconds, 3)}
+        self.environment |= {key: value for key, value in known.items() if value}
+        more: dict[str, bytes | str] = {run_files.SCHEDULE: schedules.encode_schedule(result.schedule)}
+        more |= {f"{run_files.NODES}/{node}.log": log for node, log in recorded.logs.items()}
         history = self.folder / run_files.HISTORY
-        if not history.exists() or history.stat().st_size != len(outcome.journal):
-            more[run_files.HISTORY] = outcome.journal
-        self.conclude(found, more)
-        return found
+        if not history.exists() or history.stat().st_size != len(recorded.journal):
+            more[run_files.HISTORY] = recorded.journal
+        self.conclude(result, more)
+        return msgspec.structs.replace(result, path=str(self.folder))
 
-    def conclude(self, found: results.Results, more: Mapping[str, bytes | str] | None = None) -> None:
+    def conclude(self, result: Result, more: Mapping[str, bytes | str] | None = None) -> None:
         """Writes the verdict, the settings and the environment, and then the files in `more`."""
         # The verdict comes first, because it is small and the disk may be full.
-        files = {run_files.RESULTS: results.as_json(found), **self._description(), **(more or {})}
+        verdict = run_folder.as_json(output.project(result, output.SAVED))
+        files = {run_files.RESULTS: verdict, **self._description(), **(more or {})}
         with self._noting():
             try:
-                results.write_files(self.folder, files)
+                run_folder.write_files(self.folder, files)
             except OSError:
                 # Delete the metrics, which are large and less important than the verdict.
                 (self.folder / samples.FILE).unlink(missing_ok=True)
-                results.write_files(self.folder, files)
+                run_folder.write_files(self.folder, files)
 
-    def report(self, history: History, found: results.Results, logs: Mapping[str, str]) -> None:
+    def report(self, result: Result) -> None:
         """Writes the HTML report."""
         try:
             with self._noting():
-                run = results.Saved(self.folder, self.settings, found, self.environment)
-                write_report(run, history, logs, command=self.command)
+                run = run_folder.SavedRun(self.folder, self.settings, result, self.environment)
+                write_report(run, result.history, result.recorded.logs, command=self.command)
         except Exception:
             self.problems.append(
                 f"{traceback.format_exc()}The report could not be written: run `sunder report {self.folder}` to try again"
             )
 
-    def save_all(self, outcome: Outcome) -> results.Results:
-        """Writes all files, including the report."""
-        found = self.save(outcome)
-        self.report(outcome.history, found, outcome.logs)
-        return found
+    def save_all(self, result: Result) -> Result:
+        """Writes all files, including the report. Returns the result, which now knows its folder."""
+        result = self.save(result)
+        self.report(result)
+        return result
+
+    def note_problems(self) -> None:
+        """Prints what is missing in the run folder."""
+        for problem in self.problems:
+            screen.lines(problem, sys.stderr)
 
     def discard(self) -> None:
         """Removes the run folder."""
@@ -133,8 +143,8 @@ class Recording:
 
     def _description(self) -> dict[str, bytes | str]:
         return {
-            run_files.SETTINGS: results.as_json(configuration.written(self.settings)),
-            run_files.ENVIRONMENT: results.as_json(self.environment),
+            run_files.SETTINGS: run_folder.as_json(configuration.written(self.settings)),
+            run_files.ENVIRONMENT: run_folder.as_json(self.environment),
         }
 
     @contextlib.contextmanager
@@ -202,7 +212,7 @@ def correct_reports(folder: Path, before: str) -> None:
     """Replaces the former path of a run folder in its reports."""
     for report in folder.rglob(run_files.REPORT):
         here = html.escape(shlex.quote(str(folder)))
-        results.write_file(report, report.read_bytes().replace(before.encode(), here.encode()))
+        run_folder.write_file(report, report.read_bytes().replace(before.encode(), here.encode()))
 
 
 def discard_folder(folder: Path) -> None:
@@ -230,25 +240,30 @@ def _unwritable(folder: Path, problem: OSError) -> UsageError:
 
 
 def write_report(
-    run: results.Saved, history: History, logs: Mapping[str, str], *, command: str, output: Path | None = None
+    run: run_folder.SavedRun,
+    history: History,
+    logs: Mapping[str, str],
+    *,
+    command: str,
+    file: Path | None = None,
 ) -> Path:
-    """Writes the report into the run's folder, or to the file `output`. Raises OSError if the file cannot be written.
+    """Writes the report into the run's folder, or to `file`. Raises OSError if the file cannot be written.
 
     The report suggests commands for the next steps. `command` repeats the run.
     """
-    folder, found = run.folder, run.results
+    folder, found = run.folder, run.result
     assert found is not None, run
     failed = found.verdict is Valid.INVALID
     page = render(
         history,
         found,
         logs,
-        title=results.title(folder),
+        title=run_folder.title(folder),
         command=command,
         environment=run.environment,
         samples=samples.read_samples(folder / samples.FILE) if (folder / samples.FILE).is_file() else [],
         steps=next_steps.after_run(folder, run.settings, run.plugins, failed=failed),
     )
-    file = output or folder / run_files.REPORT
-    results.write_file(file, page)
+    file = file or folder / run_files.REPORT
+    run_folder.write_file(file, page)
     return file

@@ -8,14 +8,16 @@ from typing import Any
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
-from sunder.harness.config.settings import REPEATABLE
+from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
-from sunder.harness.report import agreement, client_operations, costs, coverage, sections
-from sunder.harness.report.charts import fault_spans, metrics
-from sunder.harness.report.markup import Content, Markup, el, join
-from sunder.harness.report.next_steps import Step
-from sunder.harness.report.parts import (
+from sunder.harness.judging.result import Result, order_checks
+from sunder.harness.results import coverage
+from sunder.harness.results.next_steps import Step
+from sunder.harness.results.report import agreement, client_operations, costs, sections
+from sunder.harness.results.report.charts import fault_spans, metrics
+from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.parts import (
     asset,
     command_box,
     document,
@@ -24,9 +26,8 @@ from sunder.harness.report.parts import (
     icon,
     titled_section,
 )
-from sunder.harness.report.results import Results
-from sunder.harness.report.run_data import RunData
-from sunder.harness.report.wording import count, duration, join_items, mapping, plain, seconds
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.wording import count, duration, join_items, mapping, plain, seconds
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS, PROBE, Header
 
@@ -48,7 +49,7 @@ LOSSES = ("too-few-copies", "vanished", "rolled-back", "lost")
 
 def render(
     history: History,
-    results: Results,
+    result: Result,
     logs: Mapping[str, str],
     *,
     title: str,
@@ -66,7 +67,7 @@ def render(
         steps: Commands that the reader may want to run next.
     """
     environment = environment or {}
-    verdicts = results.ordered
+    verdicts = order_checks(result.checks)
     shown = [(v, a) for v in verdicts for a in v.anomalies]
     run = RunData(history, [a for _, a in shown])
     began = environment.get("began_ns")
@@ -81,7 +82,7 @@ def render(
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             agreement.chart(time) if (time := agreement.read_agreement(verdicts)) else None,
         ),
-        "Obligations": sections.obligations(results.obligations),
+        "Obligations": sections.obligations(result.obligations),
         "Checkers": sections.checkers(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
@@ -90,7 +91,7 @@ def render(
         for name, part in parts.items()
         if f'id="{name.lower()}"' in part
     )
-    brand = el("a", icon(results.verdict), "sunder", class_=f"brand tone-{results.verdict}", href="#verdict")
+    brand = el("a", icon(result.verdict), "sunder", class_=f"brand tone-{result.verdict}", href="#verdict")
     made = "Made by sunder. This file is complete: it loads nothing from the network."
     body = join(
         el(
@@ -103,14 +104,14 @@ def render(
         Markup(asset("definitions.svg")),
         el(
             "main",
-            _verdict(results, run, command, environment, steps),
+            _verdict(result, run, command, environment, steps),
             *parts.values(),
             el("p", made, class_="foot"),
         ),
     )
     return document(
-        results.verdict,
-        f"{results.verdict.replace('-', ' ')}: {title}",
+        result.verdict,
+        f"{result.verdict.replace('-', ' ')}: {title}",
         body,
         _data(run, [a for _, a in shown], metrics.charts(samples)),
         styles=STYLES,
@@ -119,16 +120,16 @@ def render(
 
 
 def _verdict(
-    results: Results, run: RunData, command: str, environment: Mapping[str, Any], steps: Sequence[Step]
+    result: Result, run: RunData, command: str, environment: Mapping[str, Any], steps: Sequence[Step]
 ) -> Markup:
     header = run.history.header
-    broken = [v for v in results.ordered if v.fails and v.anomalies]
-    result = results.message.removeprefix(f"{results.verdict}: ")
-    names = [*(v.checker for v in results.results), *(each.name for each in results.obligations)]
-    checker = next((name for name in names if result.startswith(f"{name}: ")), "")
-    result = result.removeprefix(f"{checker}: ")
-    if results.verdict is Valid.INVALID and broken:
-        result = _short(broken[0].anomalies[0])
+    broken = [v for v in order_checks(result.checks) if v.fails and v.anomalies]
+    sentence = result.message.removeprefix(f"{result.verdict}: ")
+    names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
+    checker = next((name for name in names if sentence.startswith(f"{name}: ")), "")
+    sentence = sentence.removeprefix(f"{checker}: ")
+    if result.verdict is Valid.INVALID and broken:
+        sentence = _short(broken[0].anomalies[0])
     # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
     chosen = {} if header.simulated else mapping(header.config.get("options"))
     options = ", ".join(f"{name}={value}" for name, value in chosen.items())
@@ -138,53 +139,55 @@ def _verdict(
         "options": options or None,
         "software": _software(environment) or None,
         "world": header.world,
-        "seed": results.seed,
+        "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",
         "operations": f"{int(run.clients.top_level.sum()):,}",
         "faults": _faults(run),
-        "tested": coverage.in_words(run.history, results.obligations, results.results),
-        "down": costs.in_words(cost) if (cost := costs.read_costs(results.results)) else None,
+        "tested": coverage.in_words(run.history, result.obligations, result.checks),
+        "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
         "replicas agreed": agreement.in_words(time)
-        if (time := agreement.read_agreement(results.results))
+        if (time := agreement.read_agreement(result.checks))
         else None,
         "planted bug": header.config.get("mutant"),
     }
-    summaries = [v.evidence["summary"] for v in results.ordered if "summary" in v.evidence]
+    summaries = [v.evidence["summary"] for v in order_checks(result.checks) if "summary" in v.evidence]
     return el(
         "section",
         el(
             "div",
-            icon(results.verdict),
-            results.verdict.replace("-", " "),
+            icon(result.verdict),
+            result.verdict.replace("-", " "),
             el("span", checker, class_="by") if checker else None,
             class_="word",
         ),
-        el("h1", format_message(_capital(result)) or "No reason was given"),
-        el("div", *_cause(run, results, broken), class_="cause")
-        if results.verdict is Valid.INVALID and broken
+        el("h1", format_message(_capital(sentence)) or "No reason was given"),
+        el("div", *_cause(run, result, broken), class_="cause")
+        if result.verdict is Valid.INVALID and broken
         else None,
         *(el("p", _capital(f"{summary}."), class_="lead") for summary in summaries),
         *(
             el("p", el("b", f"{word.capitalize()}: "), format_message(f"{text}."), class_="lead")
-            for word, text in coverage.list_unproved(results.obligations, results.ordered, results.message)
+            for word, text in coverage.list_unproved(
+                result.obligations, order_checks(result.checks), result.message
+            )
         ),
         _repeat(command, header.world, lacks_options=bool(options) and "--option" not in command),
         facts(about),
         el(
             "ul",
-            *(el("li", sections.chip(v)) for v in results.ordered),
+            *(el("li", sections.chip(v)) for v in order_checks(result.checks)),
             class_="chips",
             aria_label="Checkers",
         ),
-        *_notices(results, run, environment),
+        *_notices(result, run, environment),
         _next_steps(steps),
         id="verdict",
-        class_=f"verdict tone-{results.verdict}",
+        class_=f"verdict tone-{result.verdict}",
     )
 
 
-def _cause(run: RunData, results: Results, broken: Sequence[Verdict]) -> Iterator[Markup]:
+def _cause(run: RunData, result: Result, broken: Sequence[Verdict]) -> Iterator[Markup]:
     """Says which guarantee was broken, when, during which faults, and why if this is known. Also names one anomaly of
     each other kind.
 
@@ -195,7 +198,7 @@ def _cause(run: RunData, results: Results, broken: Sequence[Verdict]) -> Iterato
     first = broken[0].anomalies[0]
     if when := _when(run, first):
         yield el("p", el("b", "When: "), f"{when}.")
-    kinds = {a.kind for v in results.ordered for a in v.anomalies} if first.kind in LOSSES else ()
+    kinds = {a.kind for v in order_checks(result.checks) for a in v.anomalies} if first.kind in LOSSES else ()
     if cause := next((kind for kind in CAUSES if kind in kinds), ""):
         yield el("p", el("b", "Likely cause: "), f"{CAUSES[cause]}.")
     for verdict in broken:
@@ -283,7 +286,7 @@ def _repeat(command: str, world: str, *, lacks_options: bool) -> Markup:
         return Markup()
     note = (
         "This command repeats the run exactly: the same seed gives the same history."
-        if world in REPEATABLE
+        if find_world(world).deterministic
         else "This command repeats the same operations and faults. On real nodes the timing varies, so the outcome may differ."
     )
     if lacks_options:
@@ -303,7 +306,7 @@ def _next_steps(steps: Sequence[Step]) -> Markup:
     )
 
 
-def _notices(results: Results, run: RunData, environment: Mapping[str, Any]) -> list[Markup]:
+def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> list[Markup]:
     """Returns warnings about problems that make the verdict less reliable."""
     said: list[str] = []
     if environment.get("interrupted"):
@@ -312,7 +315,7 @@ def _notices(results: Results, run: RunData, environment: Mapping[str, Any]) -> 
             "were no final reads."
         )
     mutant = run.history.header.config.get("mutant")
-    if mutant and results.verdict is not Valid.INVALID:
+    if mutant and result.verdict is not Valid.INVALID:
         said.append(f"The store has a planted bug ({mutant}), but this run did not find it.")
     if run.history.torn:
         said.append(f"The last line of the history is incomplete: {run.history.torn}")
@@ -326,11 +329,9 @@ def _notices(results: Results, run: RunData, environment: Mapping[str, Any]) -> 
     if not len(run.history):
         said.append("The history is empty: no client sent a request.")
     notices = [el("p", format_message(text), class_="notice") for text in said]
-    if "\n" in results.error:  # the headline leaves out errors with several lines
+    if "\n" in result.error:  # the headline leaves out errors with several lines
         summary = el("summary", "The harness failed. Show the traceback")
-        notices.append(
-            el("details", summary, el("pre", results.error, class_="block"), class_="notice error")
-        )
+        notices.append(el("details", summary, el("pre", result.error, class_="block"), class_="notice error"))
     return notices
 
 

@@ -15,10 +15,10 @@ from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, clien
 from sunder.harness.common import yaml_text
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Logs
-from sunder.harness.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
-from sunder.harness.report.charts.fault_spans import FaultSpan
-from sunder.harness.report.markup import Content, Markup, el, join
-from sunder.harness.report.parts import (
+from sunder.harness.results.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
+from sunder.harness.results.report.charts.fault_spans import FaultSpan
+from sunder.harness.results.report.markup import Content, Markup, el, join
+from sunder.harness.results.report.parts import (
     all_printable,
     format_message,
     heading,
@@ -28,8 +28,8 @@ from sunder.harness.report.parts import (
     titled_section,
     tone,
 )
-from sunder.harness.report.run_data import RunData
-from sunder.harness.report.wording import count, cut, duration, items, mapping, seconds
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.wording import count, cut, duration, items, mapping, seconds
 from sunder.harness.worlds.kubernetes import EVENT, OPERATOR
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header

@@ -8,8 +8,8 @@ from sunder.checkers.obligations import Obligation
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly, Verdict
 from sunder.checkers.witness.explanation import witness_lines
-from sunder.harness.judging.histories import Checked
-from sunder.harness.report import coverage
+from sunder.harness.judging.result import Result
+from sunder.harness.results import coverage
 from sunder.history.history import NEVER, History, Malformed
 
 FAULTS_MAX = 4
@@ -40,11 +40,9 @@ class FoundAnomaly(msgspec.Struct, frozen=True):
         return [*witness_lines(anomaly, self.history), *faults_during(anomaly, self.history)]
 
 
-def anomalies_in(results: Iterable[Checked]) -> list[FoundAnomaly]:
+def anomalies_in(results: Iterable[Result]) -> list[FoundAnomaly]:
     """Returns all anomalies. Those that do not affect the verdict come last."""
-    found = [
-        FoundAnomaly(v, a, each.read.history) for each in results for v in each.checks for a in v.anomalies
-    ]
+    found = [FoundAnomaly(v, a, each.history) for each in results for v in each.checks for a in v.anomalies]
     return sorted(found, key=lambda each: not each.verdict.judged)
 
 
@@ -90,8 +88,8 @@ def faults_during(anomaly: Anomaly, history: History) -> Iterator[str]:
     heal, proof = history.phases.get("heal", NEVER), history.at(anomaly.proof)
     if not history.harness_events or all(o.index >= heal for o in proof):
         return
-    from sunder.harness.report.charts import fault_spans  # loads the definitions of all faults
-    from sunder.harness.report.wording import seconds, until
+    from sunder.harness.results.report.charts import fault_spans  # loads the definitions of all faults
+    from sunder.harness.results.wording import seconds, until
 
     try:
         faults = fault_spans.read_faults(history, history.harness_operations)

@@ -9,8 +9,8 @@ import numpy as np
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import WitnessText
 from sunder.checkers.witness.subhistory import Source
-from sunder.harness.report import client_operations
-from sunder.harness.report.charts import fault_spans
+from sunder.harness.results.report import client_operations
+from sunder.harness.results.report.charts import fault_spans
 from sunder.history.history import NEVER, History, Malformed, Operation
 from sunder.history.op import NEMESIS, PROBE
 

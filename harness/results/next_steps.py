@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
-from sunder.harness.report import results
+from sunder.harness.results import run_folder
 
 REGRESSIONS = "tests/regressions"
 
@@ -60,7 +60,7 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
     )
     # If the settings come from a file, the user must fill in each path and host.
     own += "".join(f" {flag}" for flag in configuration.placeholders(dict(settings.withheld)))
-    variables = "".join(f"{each} " for each in results.chosen_variables(settings))
+    variables = "".join(f"{each} " for each in run_folder.chosen_variables(settings))
     yield "explain", f"sunder explain {place}{named}"
     yield "replay", f"{variables}sunder replay {place}{named}{own}"
     yield (
@@ -82,7 +82,7 @@ def test_commands(test: object) -> Iterator[tuple[str, str]]:
     """Yields the commands that run a test file, as (name, command). If packages are missing, the first command installs
     them.
     """
-    if Path("harness/report").is_dir():  # this is sunder's own repository, whose tests need more packages
+    if Path("harness/results").is_dir():  # this is sunder's own repository, whose tests need more packages
         if not all(map(find_spec, ("pytest", "xdist", "hypothesis"))):
             yield "first", "pip install -e '.[test]'"
     elif find_spec("pytest") is None:

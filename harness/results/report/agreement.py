@@ -7,9 +7,9 @@ import msgspec
 
 from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.verdict import Verdict
-from sunder.harness.report.markup import Markup, el, join
-from sunder.harness.report.parts import heading, picture
-from sunder.harness.report.wording import duration
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import heading, picture
+from sunder.harness.results.wording import duration
 
 WIDTH, HEIGHT = 640, 150
 LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124

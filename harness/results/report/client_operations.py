@@ -11,7 +11,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from sunder.harness.report.wording import ELLIPSIS, cut, json
+from sunder.harness.results.wording import ELLIPSIS, cut, json
 from sunder.history.columns import Columns
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from sunder.checkers.verdict import Verdict
-from sunder.harness.report.markup import Content, Markup, el, join, printable
+from sunder.harness.results.report.markup import Content, Markup, el, join, printable
 
 _SHAPES = {
     "valid": "M3.2 8.4 L6.6 11.8 L12.8 4.6",
@@ -29,7 +29,7 @@ _COLOURS = {"valid": "#1a7f4b", "invalid": "#b3261e", "unknown": "#b07d00", "har
 @cache
 def asset(name: str) -> str:
     """Returns the text of a style sheet, a script or a drawing."""
-    return (files("sunder.harness.report") / "assets" / name).read_text("utf-8")
+    return (files("sunder.harness.results.report") / "assets" / name).read_text("utf-8")
 
 
 def icon(verdict: str) -> Markup:

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect, find_strike, links_still_cut
-from sunder.harness.report.charts.fault_text import describe_fault, read_fault
-from sunder.harness.report.wording import cut, duration, integer, mapping, names, plain, seconds
+from sunder.harness.results.report.charts.fault_text import describe_fault, read_fault
+from sunder.harness.results.wording import cut, duration, integer, mapping, names, plain, seconds
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, Op
 from sunder.nemeses.custom import DEAD

@@ -1,60 +1,30 @@
-"""Reads run folders, and defines the results of a run."""
+"""Reads run folders, and writes their files."""
 
 import os
 import shlex
-from collections.abc import KeysView, Mapping, Sequence
-from itertools import chain
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.checkers.obligations import LOSSES, Decision, Obligation
-from sunder.checkers.registry import GUARANTEES
-from sunder.checkers.verdict import LOST, PRECEDENCE, Anomaly, Valid, Verdict
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
-from sunder.harness.config.settings import BUILT_IN, Settings
-from sunder.harness.core.outcome import Outcome
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
+from sunder.harness.results import output
 from sunder.history import limits
-from sunder.history.op import Header
 
 T = TypeVar("T")
 
-FORMAT = "sunder-results"
 
-ALARMS = "logs"
-
-AFTER_CRASH = ("availability", "outages")
-"""If a node has crashed, the failures of these checkers are its consequences, and no bugs of their own."""
-
-
-class Results(msgspec.Struct, frozen=True, kw_only=True):
-    """The verdicts on one history. `error` is the traceback of a harness error."""
-
-    format: str = FORMAT
-    version: int = run_files.VERSION
-    verdict: Valid
-    message: str
-    seed: int
-    fingerprints: tuple[str, ...] = ()
-    results: tuple[Verdict, ...] = ()
-    obligations: tuple[Obligation, ...] = ()
-    error: str = ""
-
-    @property
-    def ordered(self) -> list[Verdict]:
-        """The verdicts of all checkers, the worst first. Those that do not affect the verdict of the run come last."""
-        return sorted(self.results, key=lambda v: (not v.judged, PRECEDENCE.index(v.valid)))
-
-
-class Saved(msgspec.Struct, frozen=True):
-    """The content of a run folder. `results` is None if the run ended before the checkers judged it."""
+class SavedRun(msgspec.Struct, frozen=True):
+    """The content of a run folder. `result` is None if the run ended before the checkers judged it."""
 
     folder: Path
     settings: Settings
-    results: Results | None
+    result: Result | None
     environment: dict[str, Any]
 
     @property
@@ -79,70 +49,6 @@ class _Environment(msgspec.Struct):
     plugins: dict[str, str] = {}
     not_copied: list[str] = []
     revision: str | None = None
-
-
-def fingerprint(system: str, checker: str, kind: str) -> str:
-    """Returns a name for a kind of failure. The built-in store's name is left out.
-
-    >>> fingerprint("dynamo", "lost_writes", "lost"), fingerprint("redis", "set_full", "lost")
-    ('lost_writes/lost', 'set_full/lost/redis')
-    """
-    return "/".join((checker, kind, *([system] if system != BUILT_IN else [])))
-
-
-def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
-    """Returns a sort key that puts the worst kinds of failure first: lost data before all others, as in a report.
-
-    >>> sorted(["sessions/stale-read", "siblings/unresolved", "durability/too-few-copies", "cart/lost/redis"], key=severity)
-    ['cart/lost/redis', 'durability/too-few-copies', 'siblings/unresolved', 'sessions/stale-read']
-    """
-    checker, kind = f"{fingerprint}/".split("/")[:2]
-    place = [*GUARANTEES].index(checker) if checker in GUARANTEES else len(GUARANTEES)
-    return kind not in LOST, checker not in LOSSES, checker not in (ALARMS, "crashes"), place
-
-
-def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:
-    """Returns the fingerprint of each kind of failure, the worst first."""
-    return tuple(fingerprint(header.system, *signature) for signature in signatures(verdicts))
-
-
-def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
-    """Returns the pairs (checker, anomaly) of all invalid verdicts, the worst first.
-
-    If a replay gives one of these pairs again, it has reproduced the failure.
-    """
-    failed = [v for v in verdicts if v.fails]
-    if any(v.checker == "crashes" for v in failed):
-        failed = [v for v in failed if v.checker not in AFTER_CRASH]
-    found = ([signature(v.checker, a) for a in v.anomalies] or [(v.checker, "invalid")] for v in failed)
-    return dict.fromkeys(chain(*found)).keys()
-
-
-def signature(checker: str, anomaly: Anomaly) -> tuple[str, str]:
-    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it."""
-    return (ALARMS, anomaly.origin) if anomaly.origin else lasting_kind(checker, anomaly.kind)
-
-
-def lasting_kind(checker: str, kind: str) -> tuple[str, str]:
-    """Returns the checker, and the kind by which a replay recognises an anomaly.
-
-    A stale read of a register is called a lost write if no later read finds the value, which is a matter of chance.
-
-    >>> lasting_kind("linearizability", "lost") == lasting_kind("linearizability", "stale-read")
-    True
-    """
-    return checker, "stale-read" if (checker, kind) == ("linearizability", "lost") else kind
-
-
-def is_alarm(fingerprint: str) -> bool:
-    """Whether the database itself has named this failure, with a stack trace or a message."""
-    return fingerprint.startswith(f"{ALARMS}/")
-
-
-def traceback_of(verdicts: Sequence[Verdict]) -> str:
-    """Returns the traceback of the first harness error, or an empty string."""
-    broken = (v for v in verdicts if v.valid is Valid.HARNESS_ERROR)
-    return next((str(v.evidence["traceback"]) for v in broken if "traceback" in v.evidence), "")
 
 
 def write_file(path: Path, content: bytes | str) -> None:
@@ -180,30 +86,6 @@ def write_files(folder: Path, files: Mapping[str, bytes | str]) -> None:
         raise problems[0]
 
 
-def build_results(header: Header, decision: Decision) -> Results:
-    """Returns the results of a run, as its folder keeps them."""
-    return Results(
-        verdict=decision.verdict,
-        message=decision.message,
-        seed=header.seed,
-        fingerprints=fingerprints(header, decision.checks),
-        results=decision.checks,
-        obligations=decision.obligations,
-        error=traceback_of(decision.checks),
-    )
-
-
-def of(outcome: Outcome) -> Results:
-    """Returns the results of a finished run."""
-    decision = Decision(
-        verdict=outcome.verdict,
-        message=outcome.message,
-        checks=tuple(outcome.verdicts),
-        obligations=outcome.obligations,
-    )
-    return build_results(outcome.history.header, decision)
-
-
 def title(folder: Path) -> str:
     """Returns the title of a report: the last two parts of the run folder's path."""
     whole = folder.resolve()
@@ -229,7 +111,7 @@ def find_run(path: Path) -> Path:
     return folder.parent / folder.readlink() if folder.is_symlink() else folder
 
 
-def read_run(path: Path) -> Saved:
+def read_run(path: Path) -> SavedRun:
     """Reads the settings, results and environment of a run. Raises UsageError if they cannot be read."""
     folder = find_run(path)
     content = _content(folder / run_files.SETTINGS, dict[str, Any])
@@ -237,20 +119,24 @@ def read_run(path: Path) -> Saved:
     # Save replays in the same directory as the run, unless the run was moved.
     if Path(runs := str(content.get("runs"))).resolve() == folder.resolve().parent.parent:
         settings = msgspec.structs.replace(settings, runs=runs)
-    results = _results(folder / run_files.RESULTS) if (folder / run_files.RESULTS).is_file() else None
+    result = _read_result(folder / run_files.RESULTS) if (folder / run_files.RESULTS).is_file() else None
     environment: dict[str, Any] = {}
     if (folder / run_files.ENVIRONMENT).is_file():
         _content(folder / run_files.ENVIRONMENT, _Environment)
         environment = _content(folder / run_files.ENVIRONMENT, dict[str, Any])
-    return Saved(folder, settings, results, environment)
+    return SavedRun(folder, settings, result, environment)
 
 
-def _results(path: Path) -> Results:
+def _read_result(path: Path) -> Result:
     """Reads a results.json file. Raises UsageError if it is damaged, or has another version."""
     version = _content(path, _Version).version
     if version != run_files.VERSION:
         raise UsageError(f"{path}: {limits.describe_other_version(version, run_files.VERSION)}")
-    return _content(path, Results)
+    try:
+        result = output.parse_saved(_content(path, dict[str, msgspec.Raw]))
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
+        raise UsageError(f"{path} cannot be read: {problem}") from None
+    return msgspec.structs.replace(result, path=str(path.parent))
 
 
 def _content(path: Path, kind: type[T]) -> T:
@@ -284,7 +170,7 @@ def read_logs(folder: Path) -> dict[str, str]:
     return {path.stem: limits.read_stored_file(path).decode("utf-8", "replace") for path in logs}
 
 
-def repeating(saved: Saved) -> str:
+def repeating(saved: SavedRun) -> str:
     """Returns the command that repeats a saved run."""
     return command_of(
         saved.settings, folder=saved.folder if (saved.folder / run_files.FAULTS).is_file() else None

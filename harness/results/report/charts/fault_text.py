@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from sunder.harness.report.wording import cut, duration, mapping, plain
+from sunder.harness.results.wording import cut, duration, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link

@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.report.markup import Content, el
-from sunder.harness.report.parts import document
+from sunder.harness.results.report.markup import Content, el
+from sunder.harness.results.report.parts import document
 
 STYLES = ("base.css", "lists.css")
 SCRIPTS = ("copy.js", "common.js", "lists.js")

@@ -1,0 +1,154 @@
+"""Concludes a night: traces its bugs to commits, writes its summaries, and posts them."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+
+import msgspec
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import campaign as campaigns
+from sunder.harness.campaign import config, grouping
+from sunder.harness.campaign import dask as clusters
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
+from sunder.harness.campaign.outcomes.database import MISSED, not_written
+from sunder.harness.campaign.versions import Releases
+from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import own_settings
+from sunder.harness.config.registry import find_world
+from sunder.harness.planted_bugs.apply import top
+from sunder.harness.reproduce import capsule
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import incomplete
+from sunder.harness.results.report import lists
+
+SUMMARY = "summary.md"
+
+
+@contextmanager
+def tolerating(folder: Path) -> Generator[None]:
+    """Prints a warning if the `with` block cannot write a page. This is not an error, because the verdicts do not
+    depend on the pages."""
+    try:
+        yield
+    except OSError as problem:
+        note_incomplete(incomplete(folder, problem))
+
+
+note_incomplete = cache(screen.note)  # prints each message once
+
+
+def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: summary.Entry) -> bool:
+    """Returns whether a search could still find the commit or version that introduced a bug."""
+    bug = entry.bug
+    if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
+        return False
+    simulated = find_world(running.outcomes.example(bug).world).simulated
+    has_versions = (top() / ".git").exists() if simulated else releases is not None
+    return has_versions and entry.verdict is not Valid.HARNESS_ERROR
+
+
+def summarise_night(running: campaigns.Campaign) -> summary.Summary:
+    """Returns the summary of the night so far."""
+    plan = running.plan
+    with suppress(sqlite3.OperationalError):  # a full disk ends the night, but the results so far still count
+        grouping.group_alike(running.outcomes, running.night, complete=running.left == 0)
+    return summary.summarise(
+        plan.folder,
+        running.outcomes,
+        running.night,
+        notes=plan.notes,
+        left=running.left,
+        planned=[
+            Job(c) for c in plan.configurations if c.mutant is None and c.system not in running.untested
+        ],
+    )
+
+
+def delete_summaries(folder: Path) -> None:
+    """Deletes the summaries of the last night, so that they cannot be mistaken for those of a new night."""
+    for name in (SUMMARY, junit.FILE, exports.JSON, lists.INDEX):
+        (folder / name).unlink(missing_ok=True)
+
+
+def trace_bugs(
+    running: campaigns.Campaign, machines: clusters.Machines, releases: Releases | None, since: str
+) -> None:
+    """Uses `machines` to find the commits or versions that introduced the night's bugs."""
+    plan = running.plan
+    try:
+        with screen.line() as show:
+
+            def tell(text: str) -> None:
+                show(lambda: text)
+
+            search = grouping.Search(
+                tell=tell,
+                releases=releases,
+                revision=running.revision,
+                since=since,
+                own={pair for s in plan.configurations for pair in own_settings(s).items()},
+                workers=plan.workers or machines.threads(),
+                run_jobs=machines.run_jobs,
+                branches=plan.file.branches,
+                replay=machines.replay,
+                go_on=lambda: not running.is_late(),
+            )
+            grouping.group(running.outcomes, running.night, plan.folder, search)
+    except KeyboardInterrupt:
+        screen.note("interrupted: some bugs are not traced to a commit yet; `--resume` continues the search")
+    except sqlite3.OperationalError as problem:
+        running.broken_off = str(not_written(running.outcomes.path, problem))
+
+
+def write_summaries(
+    running: campaigns.Campaign, night: summary.Summary, earlier: summary.Summary | None
+) -> None:
+    """Writes the night's page and summaries. `earlier` is what an earlier command has reported for this night."""
+    plan = running.plan
+    with tolerating(plan.folder):
+        for entry in night.entries:
+            if entry.bug.run is not None:
+                pack_bug(plan.folder / entry.bug.run)
+        files = {
+            SUMMARY: message.markdown(night),
+            junit.FILE: junit.xml(night),
+            exports.JSON: msgspec.json.encode(exports.body(night, page_of(plan, night), earlier)),
+            exports.METRICS: exports.metrics(night),
+        }
+        run_folder.write_files(plan.folder, files)
+        pages.write(plan.folder, night, running.outcomes)
+
+
+def pack_bug(run: Path) -> None:
+    """Packs the run that shows a bug into a capsule, so that readers can download it from the night's page."""
+    if not (run / exports.CAPSULE).exists():
+        with suppress(UsageError):  # the run is incomplete, for example because the disk was full
+            capsule.pack(run, run / exports.CAPSULE)
+
+
+def page_of(plan: config.Plan, night: summary.Summary) -> str:
+    """Returns the address of the night's page, or "" if other people cannot open it."""
+    return f"{plan.file.pages.rstrip('/')}/{pages.file_of(night.night.id)}" if plan.file.pages else ""
+
+
+def notify(plan: config.Plan, night: summary.Summary, earlier: summary.Summary | None) -> None:
+    """Posts the summary to the campaign's webhook, if there is one. Posts nothing if an earlier command has already
+    posted the same summary.
+
+    The setting `notify` can limit this to nights with failures, or to nights with changes.
+    """
+    if plan.webhook is None or (plan.file.notify == "change" and not night.changed):
+        return
+    if plan.file.notify == "failure" and night.exit_code == exits.VALID:
+        return
+    if earlier is not None and message.text(earlier) == message.text(night):
+        return
+    if problem := webhook.post(plan.webhook, exports.body(night, page_of(plan, night), earlier)):
+        screen.note(f"the webhook at {webhook.host(plan.webhook)} did not accept the summary: {problem}")

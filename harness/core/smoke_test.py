@@ -1,0 +1,173 @@
+"""The steps of `sunder try`: starts a database, and tries every workload that its client supports."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from typing import Any, cast
+
+from sunder.checkers.health.formation import Formed
+from sunder.checkers.registry import check_all
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.declaration import methods_of
+from sunder.history import journal
+from sunder.history.generator import draws, sequence
+from sunder.history.op import UNCHANGED, Header, Op
+from sunder.history.recorder import Recorder
+from sunder.nemeses.fault import Kill, Restart
+from sunder.workloads import WORKLOADS
+from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.workload import Options, Workload
+
+OPERATIONS = 40
+"""The number of operations of each workload."""
+
+
+class Wrong(Exception):
+    """A workload does not work. The message says why."""
+
+
+Tell = Callable[[bool, str], None]
+"""Receives whether a step has passed, and what it found."""
+
+
+async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
+    """Tests the database step by step. Returns its workloads if all steps passed."""
+    world, system, began = cluster.world, cluster.database, time.monotonic()
+    await world.start()
+    _ok(tell, "all nodes are ready", began)
+    if not _has_formed(tell, cluster.formation.first, began):
+        return []
+    if leader := cluster.leader_name:
+        tell(True, f"{leader} leads")
+    node = leader or world.nodes[0]  # other nodes may refuse writes
+    working: list[str] = []
+    suffix, wrong = cluster.suffix, False
+    for name in system.workloads:
+        if system.lacks_guarantee(name):
+            continue
+        began = time.monotonic()
+        workload = WORKLOADS[name]
+        cluster.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
+        try:
+            connection = cluster.open_connection(name, node, "0")
+            await perform(connection, workload, cluster.test.load, system.guarantees_by_checker(workload))
+            if name == "lock":
+                other = cluster.open_connection(name, node, "1")
+                await check_held_lock(connection, other)
+        except (Wrong, UsageError, ValueError) as problem:
+            tell(False, f"{name}: {problem}")
+            wrong = True
+        else:
+            working.append(name)
+            _ok(tell, f"{name}: {', '.join(methods_of(workload))}", began)
+    if others := tuple(each for each in world.nodes if each != node):
+        for what, fault in (("killed", Kill(others)), ("serve again", Restart(others))):
+            began = time.monotonic()
+            evidence = await world.inject(fault)
+            if not evidence.verified:
+                tell(False, f"expected: {', '.join(others)} {what}; found: {evidence.after}")
+                return []
+            _ok(tell, f"{', '.join(others)} {what}", began)
+        began = time.monotonic()
+        if not await _forms_again(tell, cluster, began):
+            return []
+    return [] if wrong else working
+
+
+async def _forms_again(tell: Tell, cluster: Cluster, began: float) -> bool:
+    """Reports whether the nodes share their data after a restart. An open port does not show that a node works."""
+    formation, system = cluster.formation, cluster.database
+    formed, had_markers = await formation.prove(), bool(formation.first and formation.first.saw)
+    while had_markers and formed.unmarked:
+        if time.monotonic() > began + max(system.restart_seconds, system.last_read_seconds):
+            tell(False, f"after the restart, no write succeeds: {formed.unmarked}")
+            return False
+        await asyncio.sleep(1)
+        formed = await formation.prove()
+    return _has_formed(tell, formed, began, "after the restart, ")
+
+
+def _has_formed(tell: Tell, formed: Formed | None, began: float, when: str = "") -> bool:
+    """Reports whether the nodes share their data. Returns False if they do not."""
+    if formed is None:
+        return True
+    if problem := formed.problem():
+        tell(False, f"{when}{problem}")
+    elif formed.saw:
+        _ok(tell, when + formed.summary(), began)
+    return not problem
+
+
+def _ok(tell: Tell, what: str, began: float) -> None:
+    tell(True, f"{what}  {time.monotonic() - began:.1f} s")
+
+
+async def perform(
+    connection: DriverConnection, workload: Workload, options: Options, guarantees: dict[str, object]
+) -> None:
+    """Performs the first operations of a workload one after another. Raises Wrong if they fail or break a guarantee."""
+    kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
+    recorder = Recorder(kept, time.monotonic_ns)
+    client = workload.invoker(connection, 0, options)
+    tried, succeeded = set[str](), set[str]()
+    try:
+        if workload.name in ("register", "set", "cas-register"):
+            guaranteed = guarantees.get("linearizability")
+            await _check_new_key(connection, guaranteed, compares=workload.name != "register")
+        for ask in islice(sequence(workload.generator(options), draws(1)), OPERATIONS):
+            asked = client.prepare(Op(0, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
+            asked = recorder.invoke(asked)
+            tried.add(asked.f)
+            done = recorder.complete(await client.invoke(asked, recorder))
+            if done.type == "ok":
+                succeeded.add(done.f)
+            elif UNCHANGED not in (done.error or ""):
+                raise Wrong(f"{ask.f} of {ask.key} failed: {done.error}")
+    finally:
+        client.close()
+    if never := tried - succeeded:
+        first = (
+            ": `cas` with `old` = None must store the first value of a key" if workload.name == "set" else ""
+        )
+        raise Wrong(f"{', '.join(never)} never succeeded{first}")
+    for verdict in check_all(journal.read_journal(kept.bytes()), workload.checkers):
+        if verdict.fails:
+            raise Wrong(f"{verdict.reason}")
+
+
+async def _check_new_key(connection: DriverConnection, guaranteed: object, *, compares: bool) -> None:
+    """Raises Wrong if the client misreports a key that was never written."""
+    initial = cast("dict[str, Any]", guaranteed).get("initial") if isinstance(guaranteed, dict) else None
+    try:
+        found = await connection.perform("get", "new", None)
+    except (Definite, Indefinite) as problem:
+        raise Wrong(
+            f"`read` of a key that was never written failed, but should return {initial}: {problem}"
+        ) from None
+    if found != [each for each in (initial,) if each is not None]:
+        raise Wrong(
+            f"`read` of a key that was never written returned {found[0] if found else None!r}, but should return {initial}. If all "
+            "keys begin with a value, add it to `guarantees`, such as {'register': {'initial': 0}}."
+        )
+    if compares:
+        with suppress(Definite, Indefinite):
+            await connection.perform("cas", "new", (1, 2))
+            raise Wrong("`cas` of a key that did not hold `old` succeeded, but should return False")
+
+
+async def check_held_lock(holder: DriverConnection, other: DriverConnection) -> None:
+    """Raises Wrong if a client reports that it acquired a lock that another client holds."""
+    try:
+        with suppress(Definite, Indefinite):
+            await holder.perform("acquire", "held", None)
+            await other.perform("acquire", "held", None)
+            raise Wrong(
+                "`acquire` of a lock that another client holds must return False, but it succeeded (None counts as success)"
+            )
+    finally:
+        holder.close()
+        other.close()

@@ -1,0 +1,72 @@
+"""Names the kinds of failures, so that replays and campaigns recognise them again."""
+
+from collections.abc import KeysView, Sequence
+from itertools import chain
+
+from sunder.checkers.obligations import LOSSES
+from sunder.checkers.registry import GUARANTEES
+from sunder.checkers.verdict import LOST, Anomaly, Verdict
+from sunder.history.op import BUILT_IN, Header
+
+ALARMS = "logs"
+
+AFTER_CRASH = ("availability", "outages")
+"""If a node has crashed, the failures of these checkers are its consequences, and no bugs of their own."""
+
+
+def fingerprint(system: str, checker: str, kind: str) -> str:
+    """Returns a name for a kind of failure. The built-in store's name is left out.
+
+    >>> fingerprint("dynamo", "lost_writes", "lost"), fingerprint("redis", "set_full", "lost")
+    ('lost_writes/lost', 'set_full/lost/redis')
+    """
+    return "/".join((checker, kind, *([system] if system != BUILT_IN else [])))
+
+
+def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
+    """Returns a sort key that puts the worst kinds of failure first: lost data before all others, as in a report.
+
+    >>> sorted(["sessions/stale-read", "siblings/unresolved", "durability/too-few-copies", "cart/lost/redis"], key=severity)
+    ['cart/lost/redis', 'durability/too-few-copies', 'siblings/unresolved', 'sessions/stale-read']
+    """
+    checker, kind = f"{fingerprint}/".split("/")[:2]
+    place = [*GUARANTEES].index(checker) if checker in GUARANTEES else len(GUARANTEES)
+    return kind not in LOST, checker not in LOSSES, checker not in (ALARMS, "crashes"), place
+
+
+def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:
+    """Returns the fingerprint of each kind of failure, the worst first."""
+    return tuple(fingerprint(header.system, *signature) for signature in signatures(verdicts))
+
+
+def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
+    """Returns the pairs (checker, anomaly) of all invalid verdicts, the worst first.
+
+    If a replay gives one of these pairs again, it has reproduced the failure.
+    """
+    failed = [v for v in verdicts if v.fails]
+    if any(v.checker == "crashes" for v in failed):
+        failed = [v for v in failed if v.checker not in AFTER_CRASH]
+    found = ([signature(v.checker, a) for a in v.anomalies] or [(v.checker, "invalid")] for v in failed)
+    return dict.fromkeys(chain(*found)).keys()
+
+
+def signature(checker: str, anomaly: Anomaly) -> tuple[str, str]:
+    """Returns the checker and the kind of an anomaly. A panic has one signature, whichever checker reports it."""
+    return (ALARMS, anomaly.origin) if anomaly.origin else lasting_kind(checker, anomaly.kind)
+
+
+def lasting_kind(checker: str, kind: str) -> tuple[str, str]:
+    """Returns the checker, and the kind by which a replay recognises an anomaly.
+
+    A stale read of a register is called a lost write if no later read finds the value, which is a matter of chance.
+
+    >>> lasting_kind("linearizability", "lost") == lasting_kind("linearizability", "stale-read")
+    True
+    """
+    return checker, "stale-read" if (checker, kind) == ("linearizability", "lost") else kind
+
+
+def is_alarm(fingerprint: str) -> bool:
+    """Whether the database itself has named this failure, with a stack trace or a message."""
+    return fingerprint.startswith(f"{ALARMS}/")

@@ -1,0 +1,208 @@
+"""Replays a saved run. `sunder replay`, `sunder.replay` and the emitted regression tests all call `replay`."""
+
+import shutil
+from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
+from math import inf
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.common import scratch, screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import build_test
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.core import runner
+from sunder.harness.judging import failure_names, resource_limits
+from sunder.harness.judging.result import Attempts, Result
+from sunder.harness.planted_bugs import apply
+from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.reseeding import branch, variant
+from sunder.harness.results import environment as surroundings
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import Recording
+from sunder.harness.results.running import Watch, run_in_folder
+from sunder.history.journal import read_journal
+from sunder.nemeses.fault import FAMILY_OF
+from sunder.nemeses.schedule import Schedule
+
+
+def replay(
+    source: Input,
+    settings: Settings,
+    *,
+    times: int = 1,
+    saves: bool = False,
+    seconds_max: float | None = None,
+    watch: Watch = nullcontext,
+) -> Result:
+    """Runs a schedule `times` times with the settings from `inputs.settings_in`. `Result.attempts` sums them up.
+
+    Returns the last attempt that reproduced the original run, or else the last attempt. If the original result is
+    unknown, stops at the first invalid attempt, and returns the worst one.
+
+    With `saves`, each attempt gets a run folder. Raises UsageError if the original run did not finish, or if a simulated
+    attempt takes longer than `seconds_max`.
+    """
+    if times < 1:
+        raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
+    check_finished(source)
+    note_changes(source.environment)
+    world, schedule = find_world(settings.world), source.prepare(settings.world)
+    # In an emulated machine, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
+    # of this work. So the repeated run must choose them again, or its history would differ.
+    from_seed = is_repeatable(source, settings) and not world.simulated
+
+    def attempt(number: int) -> Result:
+        planned = None if from_seed else variant(schedule, settings.world, number)
+        try:
+            with resource_limits.at_most(seconds_max if world.simulated else None):
+                return _run(settings, planned, source.folder if from_seed else None, saves, watch)
+        except resource_limits.TimeIsUp:
+            raise UsageError(
+                f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
+            ) from None
+
+    result = _compare(source, map(attempt, range(times)))
+    assert result.attempts is not None
+    if result.reproduced and _is_exact(source, settings) and not result.attempts.is_identical:
+        screen.note(
+            "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
+        )
+    return result
+
+
+def _run(
+    settings: Settings, schedule: Schedule | None, original: Path | None, saves: bool, watch: Watch
+) -> Result:
+    """Makes one attempt. It uses what the world has kept in the run folder `original`, such as a recording."""
+    test = build_test(settings, schedule)
+    evidence = test.world.find_evidence(original) if original else []
+    if not saves:
+        with scratch.folder("replay") if evidence else nullcontext() as folder, watch() as progress:
+            for file in evidence:
+                shutil.copy(file, str(folder))
+            return runner.run(test, folder=folder, progress=progress)
+    recording = Recording.begin(settings, repeats="replay")
+    for file in evidence:
+        shutil.copy(file, recording.folder)
+    result = run_in_folder(test, recording, watch=watch)
+    recording.note_problems()
+    screen.note(f"this attempt is in {result.folder}")
+    return result
+
+
+def _compare(source: Input, attempts: Iterable[Result]) -> Result:
+    """Compares the attempts with the original run. Keeps only one of them in memory."""
+    original = source.result
+    wanted = failure_names.signatures(original.checks if original else ())
+    chosen, times, matched, is_identical = None, 0, 0, False
+    seen, ineffective = set[tuple[str, str]](), dict[int, str]()
+    for result in attempts:
+        times += 1
+        ineffective |= find_ineffective_faults(result)
+        if original is None:
+            chosen = min(result, chosen or result, key=lambda each: PRECEDENCE.index(each.verdict))
+            if result.verdict is Valid.INVALID:
+                break
+            continue
+        shown = failure_names.signatures(result.checks)
+        seen |= shown
+        is_identical |= times == 1 and result.recorded.journal == source.journal
+        # If the original run had anomalies, the replay must show at least one of them.
+        same = result.verdict is original.verdict and (not wanted or bool(wanted & shown))
+        if same or not matched:
+            chosen = result
+        matched += same
+    assert chosen is not None
+    summary = Attempts(
+        times=times,
+        matched=matched if original else None,
+        is_identical=is_identical,
+        missing=tuple(f"{checker} ({kind})" for checker, kind in wanted if (checker, kind) not in seen),
+        ineffective=ineffective,
+    )
+    return replace(chosen, attempts=summary)
+
+
+def find_ineffective_faults(result: Result) -> dict[int, str]:
+    """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
+    made = (o for o in result.history.nemesis if o.f in FAMILY_OF and o.parent is None)
+    idle = faults_without_effect(result.history)
+    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle}
+
+
+def _is_exact(source: Input, settings: Settings) -> bool:
+    """Whether a replay should give the same history as the saved run."""
+    same_world = settings.world == source.settings.world
+    return bool(source.folder) and same_world and find_world(settings.world).deterministic
+
+
+def is_repeatable(source: Input, settings: Settings) -> bool:
+    """Whether the settings are enough to repeat the saved run exactly, without its schedule."""
+    return _is_exact(source, settings) and not source.environment.get("scheduled")
+
+
+def check_finished(source: Input) -> None:
+    """Raises UsageError for a run without a verdict."""
+    if source.folder is None:
+        return
+    verdict = source.result.verdict if source.result else Valid.HARNESS_ERROR
+    interrupted = source.environment.get("interrupted") and verdict is Valid.UNKNOWN
+    if interrupted or verdict is Valid.HARNESS_ERROR:
+        repeat = run_folder.repeating(run_folder.read_run(source.folder))
+        raise UsageError(f"{source.name} did not finish: run it again with `{repeat}`")
+
+
+def note_changes(environment: Mapping[str, Any]) -> None:
+    """Prints a note if the code or the planted bug changed since the run."""
+    planted = apply.current()
+    then: Any = environment.get("mutant")
+    if planted is not None and then and then.get("digest") != planted.digest:
+        screen.note(f"the planted bug {planted.mutant} was changed since this run, so results may differ")
+    recorded: dict[str, str] = environment.get("plugins", {})
+    for name, digest in plugins.described().items():
+        if recorded.get(name, digest) != digest:
+            screen.note(f"{name} was changed since this run, so results may differ")
+    if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
+        screen.note(f"the run was made at revision {revision}, this is {now}: results may differ")
+
+
+# Replays that stop in the middle of the run
+
+
+def open_shell(source: Input, settings: Settings, seconds: float) -> None:
+    """Repeats a run up to this time, and opens a shell there. Raises UsageError if the world cannot do that."""
+    _check_moment(source, seconds)
+    test = build_test(settings, None if is_repeatable(source, settings) else source.prepare(settings.world))
+    test.world.open_shell(test, seconds)
+
+
+def prepare_branches(
+    source: Input, settings: Settings, seconds: float, seeds: Iterable[int]
+) -> dict[int, Settings]:
+    """Returns the settings for each seed that repeat a run up to this time, and then continue with this seed."""
+    _check_moment(source, seconds)
+    if not is_repeatable(source, settings):
+        raise UsageError(
+            f"{source.name} cannot continue with other seeds: give the folder of a run in the simulator or the emulated machine, "
+            "and not that of a replay"
+        )
+    branches = {seed: branch(settings, seconds, seed) for seed in seeds}
+    configuration.validate(next(iter(branches.values())))
+    test = build_test(settings)
+    test.world.prepare_branches(test, seconds)
+    return branches
+
+
+def _check_moment(source: Input, seconds: float) -> None:
+    """Raises UsageError if the run has no such moment."""
+    note_changes(source.environment)
+    end = read_journal(source.journal).last_ns / 1e9 if source.journal else inf
+    if seconds >= end:
+        raise UsageError(f"--until {seconds:g}s is outside the run: choose a time between 0 and {end:.1f} s")

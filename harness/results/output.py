@@ -1,0 +1,45 @@
+"""The JSON forms of a `Result`. Each form is a list of keys (docs/reference/results.md)."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Result
+
+FORMAT = "sunder-results"
+
+_ALWAYS = ("version", "verdict", "message", "results", "obligations")
+
+SAVED = ("format", *_ALWAYS, "seed", "fingerprints", "error")
+"""The keys of results.json."""
+
+RUN = (*_ALWAYS, "path", "seed", "fingerprints", "report", "command", "again", "mutant", "addresses")
+"""The keys of `sunder run --json`."""
+
+CHECK = (*_ALWAYS, "path", "format", "model", "took", "error", "seconds")
+"""The keys of `sunder check --json`."""
+
+REPLAY = (*_ALWAYS, "path", "seed", "fingerprints", "reproduced", "attempts")
+"""The keys of `sunder replay --json`."""
+
+OPTIONAL = ("again", "mutant", "addresses")
+"""The keys that are left out if they have no value."""
+
+
+def project(result: Result, keys: Sequence[str], **more: Any) -> dict[str, Any]:
+    """Returns one of the forms of a result. `more` has the values that only the caller knows."""
+    checks = result.checks if keys is SAVED else {each.checker: each for each in result.checks}
+    given = {"format": FORMAT, "version": run_files.VERSION, "results": checks, **more}
+    values = {key: given[key] if key in given else getattr(result, key) for key in keys}
+    return {key: value for key, value in values.items() if value or key not in OPTIONAL}
+
+
+def parse_saved(content: dict[str, msgspec.Raw]) -> Result:
+    """Returns the result in a results.json. Raises msgspec.ValidationError if it is damaged.
+
+    Ignores all other keys, so that a stranger's file cannot set fields such as `path`.
+    """
+    fields = {"checks" if key == "results" else key: content[key] for key in SAVED if key in content}
+    return msgspec.json.decode(msgspec.json.encode(fields), type=Result)

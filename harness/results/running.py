@@ -1,0 +1,109 @@
+"""Runs a test in a run folder. The folder gets a verdict even if the run is interrupted, or if the harness fails."""
+
+import traceback
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+
+from msgspec.structs import replace
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import runner
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.test import Test
+from sunder.harness.judging import run_files, verdicts
+from sunder.harness.judging.result import Recorded, Result, build_result
+from sunder.harness.results import run_folder
+from sunder.harness.results.recording import Recording
+from sunder.history.journal import read_journal
+
+Watch = Callable[[], AbstractContextManager[Callable[[Progress], None] | None]]
+"""Returns a context manager that is open during one run. It may yield a function that receives the progress."""
+
+
+class Interrupted(KeyboardInterrupt):
+    """The user has interrupted a run. `result` is what its folder says, or None if there was nothing to judge."""
+
+    def __init__(self, result: Result | None) -> None:
+        super().__init__()
+        self.result = result
+
+
+def run_in_folder(
+    test: Test,
+    recording: Recording,
+    *,
+    watch: Watch = nullcontext,
+    confirm: Callable[[Test, Result], Result] | None = None,
+) -> Result:
+    """Runs a test, and writes its files and its report. Raises Interrupted after Ctrl-C.
+
+    If an exception leaves no history, or is a mistake of the user, removes the folder and raises the exception. Other
+    exceptions become harness errors. `confirm` may examine the saved result further, and returns the final one.
+    """
+    try:
+        with watch() as progress:
+            result = runner.run(test, folder=recording.folder, progress=progress)
+    except KeyboardInterrupt:
+        raise Interrupted(_save_interrupted(recording)) from None
+    except Exception as problem:
+        if (recording.folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):
+            return _save_failure(recording, problem)
+        recording.discard()
+        raise
+    result = recording.save(result)
+    try:
+        if confirm is not None and (confirmed := confirm(test, result)) is not result:
+            result = recording.save(confirmed)
+    except KeyboardInterrupt:
+        screen.note("interrupted during the second run: the result of the first run is still valid")
+        recording.report(result)
+        raise Interrupted(result) from None
+    recording.report(result)
+    return result
+
+
+def _save_interrupted(recording: Recording) -> Result | None:
+    """Judges and reports the incomplete history of an interrupted run. Returns None if that is impossible."""
+    from sunder.nemeses.schedule import encode_schedule
+
+    folder = recording.folder
+    if not (folder / run_files.HISTORY).is_file():
+        screen.note(
+            f"interrupted, so this run has no history and no verdict: repeat it with `{recording.command}`"
+        )
+        return None
+    screen.note("interrupted: judging the history so far")
+    try:
+        history = read_journal(folder / run_files.HISTORY)
+        decision = verdicts.judge(history)
+    except Exception:
+        screen.note(f"the history so far could not be judged; it is in {folder}")
+        return None
+    bad = decision.verdict is Valid.INVALID
+    decision = replace(
+        decision,
+        verdict=Valid.INVALID if bad else Valid.UNKNOWN,
+        message=f"Interrupted after {len(history)} events; {decision.message if bad else 'no anomaly so far'}",
+    )
+    result = build_result(decision, history, path=str(folder))
+    recording.environment["interrupted"] = True
+    recording.conclude(result, {run_files.SCHEDULE: encode_schedule(result.schedule)})
+    result = replace(result, recorded=Recorded(logs=run_folder.read_logs(folder)))
+    recording.report(result)
+    return result
+
+
+def _save_failure(recording: Recording, problem: Exception) -> Result:
+    """Saves a run in which the harness raised an exception, with the traceback."""
+    first_line = next(iter(str(problem).splitlines()), "")
+    result = Result(
+        verdict=Valid.HARNESS_ERROR,
+        message=f"The harness failed: {type(problem).__name__}{f': {first_line}' if first_line else ''}",
+        seed=recording.settings.seed or 0,
+        error="".join(traceback.format_exception(problem)),
+        path=str(recording.folder),
+    )
+    recording.conclude(result)
+    return result

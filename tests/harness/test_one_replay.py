@@ -1,0 +1,106 @@
+"""The Python API runs and replays as the commands do, also in the world of a plugin."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from commands import printed, python
+
+import sunder
+from sunder.harness.core import runner
+from sunder.harness.judging import run_files
+from sunder.nemeses.fault import Kill
+from sunder.nemeses.schedule import Schedule, encode_schedule, load_schedule
+from sunder.nemeses.target import LEADER
+
+SHORT: dict[str, Any] = {"time": "2s", "seed": 1, "nemesis": "none"}
+
+
+def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
+    printed(["run", "--time", "2s", "--seed", "1", "--nemesis", "none", "--runs", "command"])
+    folder, other = sunder.run(runs="api", **SHORT).folder, Path("command/latest")
+    assert folder is not None and folder.resolve() == Path("api/latest").resolve()
+    assert {file.name for file in folder.iterdir()} == {file.name for file in other.iterdir()}
+    for name in (run_files.HISTORY, run_files.RESULTS, run_files.SCHEDULE):
+        assert (folder / name).read_bytes() == (other / name).read_bytes()
+    assert sunder.replay(folder).reproduced
+
+
+def test_without_a_directory_for_runs_no_file_is_written(alone: Path) -> None:
+    result = sunder.run(**SHORT)
+    again = sunder.replay(result, times=2)
+    assert again.attempts is not None
+    assert (again.attempts.times, again.attempts.matched, again.attempts.is_identical) == (2, 2, True)
+    assert sunder.replay(result.schedule).reproduced is None
+    assert (result.folder, again.folder, [*alone.iterdir()]) == (None, None, [])
+
+
+def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_leader(
+    alone: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    result = sunder.run(time="4s", seed=1, faults="- {at: 1s, for: 1s, fault: kill, nodes: n1}", runs="runs")
+    assert result.folder is not None
+    file = result.folder / run_files.SCHEDULE
+    saved = load_schedule(file)
+    assert not any(event.after for event in saved.events)
+    kill = msgspec.structs.replace(saved.faults[0], aim=LEADER)
+    file.write_bytes(encode_schedule(msgspec.structs.replace(saved, faults=(kill, *saved.faults[1:]))))
+    played: list[Schedule | None] = []
+
+    def run(test: sunder.Test, **_: object) -> sunder.Result:
+        played.append(test.schedule)
+        return result
+
+    monkeypatch.setattr(runner, "run", run)
+    assert sunder.replay(result.folder, world="docker").reproduced
+    printed(["replay", str(result.folder), "--world", "docker"])
+    of_api, of_command = played
+    assert of_api is not None and of_api == of_command
+    assert of_api.faults[0].after and any(op.after for op in of_api.ops)
+    assert of_api.faults[0].fault == Kill((LEADER,))
+
+
+def test_a_saved_result_cannot_name_another_folder(calm: Path) -> None:
+    from sunder.harness.results.run_folder import read_run
+
+    file = calm / run_files.RESULTS
+    file.write_bytes(
+        msgspec.json.encode(msgspec.json.decode(file.read_bytes()) | {"path": "/", "again": "same"})
+    )
+    result = read_run(calm).result
+    assert result is not None and (result.folder, result.again) == (calm, None)
+
+
+PLUGIN = """
+import sunder
+
+class Mine(sunder.Simulator):
+    name = "mine"
+    where = "in my world"
+"""
+
+NIGHT = """
+seeds: [1]
+defaults: {world: mine, time: 1s, nemesis: none, checkers: linearizability, keys: 1, options: {r: 1, w: 1}}
+"""
+
+
+def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(PLUGIN)
+    (tmp_path / "night.yaml").write_text(NIGHT)
+
+    def call(words: str, code: int) -> str:
+        done = python("-m", "sunder", *words.split(), "--plugin", "mine.py", at=tmp_path)
+        assert done.returncode == code, done.stdout + done.stderr
+        return " ".join(done.stdout.split())
+
+    options = "--time 1s --seed 1 --nemesis none --checkers linearizability --keys 1 --option r=1,w=1"
+    assert "a second run gave the same history" in call(f"run --world mine {options}", 1)
+    assert "REPRODUCED byte for byte" in call("replay runs/latest", 0)
+    assert "each of them is needed" in call("shrink runs/latest --emit test_mine.py", 0)
+    assert "Found in my world" in (tmp_path / "test_mine.py").read_text()
+    call("campaign night.yaml --workers 1", 1)
+    assert [*tmp_path.rglob("test_bug.py")]
