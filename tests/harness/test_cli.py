@@ -12,6 +12,7 @@ import threading
 import warnings
 import weakref
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import click
@@ -27,10 +28,8 @@ from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import COMMANDS, call, commands
 from sunder.harness.common import screen
 from sunder.harness.config.configuration import REGISTRIES
-from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import Variant
-from sunder.harness.results.recording import Recording
 
 pytestmark = pytest.mark.usefixtures("fake")
 
@@ -95,10 +94,14 @@ def test_an_interrupted_run_prints_json_if_asked() -> None:
     assert outcome["verdict"] == "unknown"
 
 
-def test_an_interrupted_run_may_have_no_history(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run.interrupted(Recording.begin(Settings(seed=1)), as_json=False) == 130
+def test_an_interrupted_run_may_have_no_history(fake: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(fake, "run", interrupt)
+    out, err = printed(["run", "--seed", "1"], 130)
     told = "interrupted, so this run has no history and no verdict: repeat it with `sunder run --seed 1`\n"
-    assert capsys.readouterr() == ("", told)
+    assert not out and err.endswith(told)
 
 
 def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:

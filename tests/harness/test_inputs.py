@@ -84,7 +84,7 @@ def _invalid(*kinds: str) -> dict[str, Any]:
         Verdict(checker=kind, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=f"{kind} of k1"),))
         for kind in kinds
     ]
-    return {"verdict": Valid.INVALID, "message": f"{kinds[0]} of k1", "verdicts": verdicts}
+    return {"verdict": Valid.INVALID, "message": f"{kinds[0]} of k1", "checks": verdicts}
 
 
 @pytest.mark.parametrize("now", ["lost", "diverged"])
@@ -97,7 +97,7 @@ def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
     saved |= {
         "verdict": "invalid",
         "message": both["message"],
-        "results": msgspec.to_builtins(both["verdicts"]),
+        "results": msgspec.to_builtins(both["checks"]),
     }
     (calm / "results.json").write_text(json.dumps(saved))
     run = runner.run

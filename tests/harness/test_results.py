@@ -78,7 +78,7 @@ def test_a_folder_reads_back_as_it_was_written(fake: ModuleType) -> None:
 
 
 def test_an_unfinished_run_folder_has_no_results(fake: ModuleType) -> None:
-    assert run_folder.read_run(Recording.begin(resolve({"seed": 1})).folder).results is None
+    assert run_folder.read_run(Recording.begin(resolve({"seed": 1})).folder).result is None
 
 
 def test_a_run_with_a_fault_that_this_release_cannot_schedule_is_still_readable(fake: ModuleType) -> None:

@@ -18,9 +18,11 @@ from commands import printed, refused
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.objects import make_settings
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
+from sunder.harness.core.test import Test
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import (
     emitting,
@@ -70,6 +72,15 @@ def saved() -> Input:
     )
 
 
+def replace_runs(monkeypatch: pytest.MonkeyPatch, fake: Callable[..., Result]) -> None:
+    """Replaces each run with a call of `fake`, which gets the settings, the schedule, and `lean`."""
+
+    def run(test: Test, **_: Any) -> Result:
+        return fake(make_settings(test), test.schedule, lean=test.lean)
+
+    monkeypatch.setattr(runner, "run", run)
+
+
 def nodes_that_fail(
     monkeypatch: pytest.MonkeyPatch, turns: Iterator[bool], needs: Callable[[Schedule], bool]
 ) -> list[int]:
@@ -82,7 +93,7 @@ def nodes_that_fail(
         tried.append(len(candidate.events))
         return outcome(candidate, WANTED if needs(candidate) and next(turns) else None)
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     return tried
 
 
@@ -152,7 +163,7 @@ def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule],
         now_s += 8 + max(candidate.end, *(e.time for e in candidate.events), 0) / 1e9
         return ran(settings, candidate)
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     monkeypatch.setattr(on_nodes.time, "monotonic", lambda: now_s)
     found = minimised(budget_s=300)
     assert now_s < 330, "the attempt under way is not cut off"
@@ -256,7 +267,7 @@ def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
     bad = msgspec.structs.replace(verdict.anomalies[0], witness=(1,))
     verdicts = (msgspec.structs.replace(verdict, anomalies=(bad,)),)
     run = msgspec.structs.replace(
-        run, results=msgspec.structs.replace(run.result, results=verdicts), journal=journal.bytes()
+        run, result=msgspec.structs.replace(run.result, checks=verdicts), journal=journal.bytes()
     )
     found = run.anomaly(WANTED)
     assert found is not None and found.witness == (0,)
@@ -274,7 +285,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
         verdict = msgspec.structs.replace(found.checks[0], anomalies=(bad,))
         return msgspec.structs.replace(found, history=parse(text), checks=(verdict,))
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     monkeypatch.setattr(rounds, "OPERATIONS_MAX", 0)
     source = msgspec.structs.replace(saved(), schedule=stale(0))
     found = on_nodes.shrink(source, source.settings, WANTED, 1e6)
@@ -288,14 +299,14 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
     also = Verdict(checker="convergence", valid=Valid.INVALID, anomalies=(diverged,))
     source = saved()
     assert source.result is not None
-    both = msgspec.structs.replace(source.result, results=(*source.result.checks, also))
-    source = msgspec.structs.replace(source, results=both)
+    both = msgspec.structs.replace(source.result, checks=(*source.result.checks, also))
+    source = msgspec.structs.replace(source, result=both)
     elsewhere = ("convergence", "diverged", "k9")
 
     def run(_settings: Settings, candidate: Schedule, **__: Any) -> Result:
         return outcome(candidate, elsewhere)
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     found = in_simulator.shrink(source, source.settings, source.failures(), 1e6)
     assert found.result is not None and found.failure == elsewhere
     assert in_simulator.shrink(source, source.settings, [WANTED], 1e6).result is None
@@ -325,7 +336,7 @@ def test_the_worst_failure_of_the_run_is_shrunk_first(monkeypatch: pytest.Monkey
         found = [outcome(candidate, failure) for failure in reversed(keys)]
         return msgspec.structs.replace(found[0], checks=tuple([v for each in found for v in each.checks]))
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     assert in_simulator.shrink(saved(), saved().settings, keys, 1e6).failure == keys[0]
 
 
@@ -338,7 +349,7 @@ def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: p
         enough = lean or 7 in {o.value for o in candidate.ops}
         return outcome if enough else msgspec.structs.replace(outcome, checks=())
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     found = in_simulator.shrink(saved(), saved().settings, [WANTED], 1e6)
     assert found.result is not None and len(found.schedule.events) == 3
 
@@ -394,11 +405,11 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
     monkeypatch.setenv(plugins.VARIABLE, "")
     replayed: list[Settings] = []
 
-    def run(settings: Settings, _: Schedule) -> Result:
+    def run(settings: Settings, _: Schedule, **__: Any) -> Result:
         replayed.append(settings)
         return found
 
-    monkeypatch.setattr(runner, "run", run)
+    replace_runs(monkeypatch, run)
     monkeypatch.setenv("SUNDER_REQUIRE_DOCKER", "1")
     [test] = [each for name, each in runpy.run_path("test_it.py").items() if name.startswith("test_")]
     with pytest.raises(AssertionError):
