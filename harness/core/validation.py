@@ -23,9 +23,9 @@ def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot run, each with what to do. Stop at the first one: it may cause errors."""
     yield from _of_workload(test)
     yield from _of_class(test)
+    yield from test.database.problems()
     yield from test.world.problems(test)
     yield from _of_faults(test)
-    yield from test.database.problems()
     yield from _of_limits(test)
 
 

@@ -19,7 +19,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core import nemesis
 from sunder.harness.core.nemesis import RECENT_NS, Nemesis
 from sunder.harness.core.outcome import Progress
-from sunder.harness.core.phases import load
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
@@ -195,7 +194,7 @@ def test_an_exception_of_a_client_makes_the_run_a_harness_error(
                 raise ValueError("a bug of the workload")
             return await super().invoke(op, recorder)
 
-    broken = msgspec.structs.replace(WORKLOADS["register"], client_type=Broken)  # pyright: ignore
+    broken = msgspec.structs.replace(WORKLOADS["register"], invoker_type=Broken)  # pyright: ignore
     monkeypatch.setitem(WORKLOADS, "register", broken)
     result = run()
     assert result.verdict is Valid.HARNESS_ERROR
@@ -266,8 +265,8 @@ def test_sessions_are_guaranteed_if_quorums_overlap(more: dict[str, object], gua
     assert ("sessions" in guarantees(**more)) is guaranteed
 
 
-def test_a_system_without_probes_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Dynamo, "probe", lambda *_: None)
+def test_a_system_without_an_inspector_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Dynamo, "inspector", sunder.Inspector)
     said: list[Progress] = []
     run_settings(settings(nemesis="none", options={"anti_entropy": False}), progress=said.append)
     assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]
@@ -284,12 +283,7 @@ def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
 
     monkeypatch.setattr(SimWorld, "inject", slowly)
     asked = settings(nemesis="kill,pause")
-    real = msgspec.structs.replace(asked, world="docker")
-    assert (
-        load.late_ns(real) < load.late_ns(asked) == load.late_ns(msgspec.structs.replace(real, faults="[]"))
-    )
-    at_once = load.late_ns(real)
-    monkeypatch.setattr(load, "late_ns", lambda _: at_once)
+    monkeypatch.setattr(sunder.Simulator, "simulated", False)  # as real nodes
     history = run(nemesis="kill,pause").history
     begun = [op.invoke.time for op in history.nemesis if not op.invoke.meta.get("heal")]
     assert begun
