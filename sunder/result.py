@@ -78,6 +78,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 def run(test: Test | None, options: Mapping[str, Any]) -> Result:
     from sunder.harness.config import configuration, plugins
     from sunder.harness.config.build import build_test, label
+    from sunder.harness.config.objects import make_settings
     from sunder.harness.core import runner
 
     if test is None:
@@ -91,6 +92,7 @@ def run(test: Test | None, options: Mapping[str, Any]) -> Result:
         raise UsageError(f"a test has all its options: set {', '.join(options)} in the sunder.Test instead")
     load_plugins()
     plugins.register_test(test)
+    configuration.check_limits(make_settings(test))
     configuration.check_test(test)
     return _of(runner.run(label(test)))
 

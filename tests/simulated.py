@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from cluster import Cluster
 
+from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import messages
 from sunder.store.config import Config
@@ -36,7 +37,7 @@ class Scene(Cluster):
             self.nodes[name] = make(Config(node=name, peers=dict.fromkeys(names, ""), **settings), runtime)
             return self.nodes[name]
 
-        super().__init__(SimWorld(names, seed, build))
+        super().__init__(SimWorld(names, seed, build, watch=StoreWatcher))
 
     def valve(self, node: str) -> Valve:
         """Returns the network of a node that `with_valve` has made."""

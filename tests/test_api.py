@@ -5,10 +5,17 @@ from __future__ import annotations
 import pydoc
 import subprocess
 import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
 
 import pytest
 
 import sunder
+from sunder.databases import Dynamo, Etcd
+from sunder.harness.config.registry import DATABASES, WORLDS
+from sunder.nemeses import KILL, PARTITION
+from sunder.workloads import REGISTER
 
 
 def operations(read: int) -> list[dict[str, object]]:
@@ -102,3 +109,129 @@ def test_a_run_that_was_interrupted_at_any_moment_accuses_nobody(preset: str) ->
     for end in range(2, len(history.events), len(history.events) // 40):
         begun = sunder.History(history.header, history.events[:end])
         assert sunder.check(begun).verdict != "invalid", end
+
+
+# Tests of objects
+
+SHORT: dict[str, Any] = {"time_seconds": 4, "nemesis_interval_seconds": 1, "rate": 30, "seed": 1}
+
+
+def test_objects_and_options_describe_the_same_test() -> None:
+    test = sunder.Test(
+        database=Dynamo(w=3),
+        world=sunder.Simulator(nodes=4),
+        workload=REGISTER,
+        faults=[KILL, PARTITION],
+        **SHORT,
+    )
+    result = sunder.run(test)
+    said = {"nodes": 4, "workload": "register", "nemesis": "kill,partition", "options": "w=3"}
+    written = sunder.run(**said, time="4s", nemesis_interval="1s", rate=30, seed=1)
+    assert result.verdict == "valid", result
+    assert (result.history.header, result.history.events) == (written.history.header, written.history.events)
+    assert sunder.run(test).history.events == result.history.events, "a test can be run again"
+    assert sunder.replay(result.schedule).history.events == result.history.events
+
+
+def test_a_test_can_have_faults_at_fixed_times() -> None:
+    script = sunder.FaultScript([{"at": "1s", "fault": "kill", "nodes": "n2", "for": "1s"}])
+    test = sunder.Test(database=Dynamo(), world=sunder.Simulator(), workload=REGISTER, script=script, **SHORT)
+    [kill] = [op for op in sunder.run(test).history.nemesis if op.f == "kill"]
+    assert (kill.invoke.time, kill.invoke.value["nodes"]) == (1_000_000_000, ["n2"])
+
+
+@pytest.mark.parametrize(
+    ("changed", "problem"),
+    [
+        ({"database": Etcd()}, "etcd runs on real nodes only"),
+        ({"world": sunder.Simulator(nodes=2)}, "n=3 replicas need at least 3 nodes"),
+        ({"world": sunder.Ssh()}, "the ssh world needs hosts"),
+        ({"script": sunder.FaultScript("- {at: 1s, fault: kill, nodes: n9}")}, "unknown node 'n9'"),
+        ({"faults": [str]}, "str is no extension"),
+        ({"faults": ["kill"]}, "faults has the text 'kill', but needs an object"),
+        ({"world": sunder.Simulator}, "world has the class Simulator, but needs an object"),
+        ({"rate": 0}, "rate cannot be 0"),
+    ],
+)
+def test_an_impossible_test_is_refused(changed: dict[str, Any], problem: str) -> None:
+    usual = {"database": Dynamo(), "world": sunder.Simulator(), "workload": REGISTER, **SHORT}
+    with pytest.raises(sunder.UsageError, match=problem):
+        sunder.run(sunder.Test(**{**usual, **changed}))
+
+
+def test_a_database_refuses_an_unknown_option() -> None:
+    with pytest.raises(sunder.UsageError, match="unknown option of etcd 'read': did you mean 'reads'"):
+        Etcd(read="local")
+
+
+class Forgetful:
+    """A node that keeps one register for each key in memory, and tells no other node."""
+
+    def __init__(self) -> None:
+        self.values: dict[bytes, bytes] = {}
+
+    async def start(self) -> None: ...
+
+    async def http(self, request: bytes) -> bytes:
+        method, key, _ = request.split(b" ", 2)
+        if method == b"PUT":
+            self.values[key] = request.partition(b"\r\n\r\n")[2]
+        return b"HTTP/1.1 200 OK\r\n\r\n" + self.values.get(key, b"")
+
+
+class Memory(sunder.Database, sunder.Simulated):
+    read_every_node = False
+    waived: ClassVar = {"formation": "it has one node"}
+
+    class client(sunder.Client):
+        timeout_seconds = 0
+
+        async def open(self, node: sunder.Node) -> None: ...
+
+        async def read(self, key: str) -> bytes | None:
+            return await self.ask(f"GET /{key} HTTP/1.1\r\n\r\n") or None
+
+        async def write(self, key: str, value: int) -> None:
+            await self.ask(f"PUT /{key} HTTP/1.1\r\n\r\n{value}")
+
+        async def ask(self, request: str) -> bytes:
+            return (await self.transport.request(request.encode(), 1_000_000_000)).partition(b"\r\n\r\n")[2]
+
+    class inspector(sunder.Inspector):
+        async def before_final_reads(self, keys: Sequence[str]) -> None:
+            self.recorder.observe("keys", len(keys))
+
+    def simulate(self, node: str, nodes: tuple[str, ...], runtime: Any) -> Any:
+        return Forgetful()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Renamed(sunder.Simulator):
+    name = "renamed"
+
+
+@pytest.mark.parametrize(("faults", "verdict"), [((), "valid"), ((KILL,), "invalid")])
+def test_a_new_database_and_a_new_world_need_only_public_classes(
+    faults: Any, verdict: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DATABASES, "data", {**DATABASES.data})
+    monkeypatch.setitem(WORLDS, Renamed.name, Renamed)
+    result = sunder.run(
+        sunder.Test(database=Memory(), world=Renamed(nodes=1), workload=REGISTER, faults=faults, **SHORT)
+    )
+    assert result.verdict == verdict, result
+    [seen] = result.history.select_observations("keys")
+    assert seen.value == 11, "ten keys, and one that is new after the heal"
+    assert sunder.replay(result.schedule).history.events == result.history.events
+
+
+def test_a_simulated_run_loads_no_code_for_real_nodes() -> None:
+    run = "import sys, sunder; sunder.run(time='1s', nemesis='none', seed=1); print(*sys.modules)"
+    loaded = subprocess.run(
+        [sys.executable, "-c", run], capture_output=True, text=True, check=True
+    ).stdout.split()
+    assert [
+        name
+        for name in loaded
+        if name.endswith((".compose", ".provider", ".nodes.running", "docker", "paramiko"))
+    ] == []

@@ -1,7 +1,7 @@
 """Reports the invariants of the built-in store that the simulator found broken.
 
 For example, W copies must exist when a node acknowledges a write. The simulator sees what all nodes store. So
-it checks each invariant at once, and records the broken ones (harness/worlds/simulator/invariants.py). The store soon
+it checks each invariant at once, and records the broken ones (harness/databases/dynamo/invariants/checks.py). The store soon
 repairs the damage of many bugs, so checkers that judge the end of a run cannot see it.
 """
 

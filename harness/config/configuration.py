@@ -287,6 +287,12 @@ def check_test(test: Test, *, elsewhere: bool = False) -> None:
         test.script.check(test)
 
 
+def check_limits(s: Settings) -> None:
+    """Raises UsageError for a number that no file or flag could set, such as a rate of 0."""
+    numbers = {o.key: o.form.write(v) for o in OPTIONS if isinstance(v := getattr(s, o.field), int | float)}
+    options.read(BY_KEY, numbers, "key")
+
+
 def check_world_settings(s: Settings) -> None:
     """Raises UsageError for a setting that only other worlds have, such as `hosts` in containers."""
     for o in OPTIONS:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.verdict import Checker
+from sunder.harness.common.errors import UsageError
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
 from sunder.harness.core.world import World
@@ -96,6 +97,12 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
+        for name in ("database", "world", "workload", "faults", "checkers"):
+            given: Any = getattr(self, name)
+            for each in cast("Sequence[Any]", given) if isinstance(given, list | tuple) else (given,):
+                if isinstance(each, str) or (isinstance(each, type) and name not in ("faults", "checkers")):
+                    what = f"the text {each!r}" if isinstance(each, str) else f"the class {each.__name__}"
+                    raise UsageError(f"{name} has {what}, but needs an object: see `help(sunder.Test)`")
         object.__setattr__(self, "database", self.database.bind(self))
 
     @property

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from simulated import Scene
 
-from sunder.harness.worlds.simulator.invariants import NEEDLESS_MAX, RECENTLY_NS, Broken
+from sunder.harness.databases.dynamo.invariants.checks import NEEDLESS_MAX, RECENTLY_NS, Broken
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Restart, Rot, Wipe
 from sunder.store import invariants, versions
 from sunder.store.messages import Request
@@ -28,7 +28,8 @@ def request(method: str) -> Request:
 def reported(act: Act, **settings: Any) -> list[Broken]:
     """Writes the key `x`, plays a scene, and returns the broken invariants that the simulator found."""
     scene, found = Scene(**settings), list[Broken]()
-    scene.world.invariants.report = found.append
+    watcher: Any = scene.world.watcher
+    watcher.invariants.report = found.append
 
     async def begin(s: Scene) -> None:
         assert (await s.ask("n1", "PUT", "/kv/b/x", b'{"id":5}')).status == 204

@@ -21,12 +21,14 @@ from sunder.harness.core.guarantees import of_nodes
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
 from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
 from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.harness.worlds.simulator.runtime import SimNode
+from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.nemeses.fault import DESTRUCTIVE, Evidence
 from sunder.nemeses.membership import RingFault
@@ -145,6 +147,9 @@ class Dynamo(Database, Simulated):
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
         return StoreNode(self.config(node, dict.fromkeys(nodes, "")), runtime)
+
+    def watch(self, world: SimWorld) -> Watcher:
+        return StoreWatcher(world)
 
     def while_simulated(self) -> AbstractContextManager[None]:
         return rare_branches.changed_constants(self.constants)

@@ -15,8 +15,6 @@ from functools import cache, partial
 from types import FrameType
 from typing import Any
 
-import msgspec
-
 from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.core.client import Client
@@ -33,13 +31,11 @@ from sunder.harness.core.world import (
 from sunder.harness.worlds.link_quality import Train, link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
 from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
-from sunder.harness.worlds.simulator.invariants import Invariants
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime, SimTransport
-from sunder.harness.worlds.simulator.situations import Situations
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
@@ -124,6 +120,23 @@ def find_support(family: str) -> Support:
     )
 
 
+class Watcher:
+    """Checks what the nodes claim through `Runtime.check_invariant`, while it sees all of them. This class checks nothing."""
+
+    def report_to(self, recorder: Recorder) -> None:
+        """Says where to record broken invariants."""
+
+    def check(self, node: str, invariant: Invariant) -> None:
+        """Called at the moment of a claim. It must not change any node."""
+
+    def list_situations(self) -> dict[str, bool]:
+        """Returns the rare situations that it can recognize, and whether each has occurred."""
+        return {}
+
+    def close(self) -> None:
+        """Called when the run has ended."""
+
+
 class SimWorld:
     """Implements sunder.harness.core.world.RunningWorld. Each simulated world can run only once."""
 
@@ -135,6 +148,7 @@ class SimWorld:
         *,
         begin: Callable[[], Awaitable[None]] | None = None,
         around: Callable[[], AbstractContextManager[None]] = nullcontext,
+        watch: Callable[["SimWorld"], Watcher] = lambda world: Watcher(),
         clients: int = 0,
     ) -> None:
         """`begin` is called when all nodes answer, and `around` stays open during the run. `clients` is the number of
@@ -151,10 +165,9 @@ class SimWorld:
         """The simulated time at which the run began."""
         draws = Draws(seed, "world")
         self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
-        self._network = network = Network(self.loop, nodes, draws, self.trace)
-        self._reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
-        self.invariants = Invariants(self.machines, self._reachability, lambda: self.loop.now_ns)
-        self.situations = Situations(self.machines, network)
+        self.network = network = Network(self.loop, nodes, draws, self.trace)
+        self.reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
+        self.watcher = watch(self)
         self._processes = {
             name: SimProcess(
                 machine,
@@ -183,10 +196,7 @@ class SimWorld:
     def _check_invariant(self, name: str, invariant: Invariant) -> None:
         """Checks an invariant of a node. An error in the check must not affect the node."""
         try:
-            self.situations.look(name, invariant)
-            self.invariants.check(name, invariant)
-        except msgspec.DecodeError:
-            pass  # a record is damaged, and other checkers judge that
+            self.watcher.check(name, invariant)
         except Exception:
             self.errors.append(traceback.format_exc())
 
@@ -232,9 +242,7 @@ class SimWorld:
         return client
 
     def report_to(self, recorder: Recorder) -> None:
-        self.invariants.report = lambda broken: recorder.observe(
-            "invariant", msgspec.to_builtins(broken), broken.key, broken.node
-        )
+        self.watcher.report_to(recorder)
 
     async def scrape(self, node: str) -> bytes | None:
         machine = self.machines[node]
@@ -260,7 +268,7 @@ class SimWorld:
                 silent.append(node)
             if offset_ns := machine.deviation.at(self.loop.now_ns):
                 clocks[node] = Clock(offset_ns)
-        trains = self._network.trains(PROBE)
+        trains = self.network.trains(PROBE)
         links = link_states(trains, lambda link: round(trains[link].late_ms * 1e6))
         return ClusterState(processes=processes, silent=tuple(silent), clocks=clocks, **links)
 
@@ -275,11 +283,11 @@ class SimWorld:
                 )
             return await self._clients.inject(fault)
         evidence = await self._faults.inject(fault)
-        self._reachability.note_change()
+        self.reachability.note_change()
         return evidence
 
     def summary(self) -> Summary:
-        return Summary(trace=self.trace.hash, situations=self.situations.list_reached(), errors=self.errors)
+        return Summary(trace=self.trace.hash, situations=self.watcher.list_situations(), errors=self.errors)
 
     def logs(self) -> dict[str, str]:
         return {node: self._log(node) for node in self.machines}
@@ -333,7 +341,7 @@ class SimWorld:
     def _close(self) -> None:
         self.trace.seal()
         self._stop_nodes()
-        self.invariants.close()
+        self.watcher.close()
         # Drop the pending callbacks of nodes, but not those of asyncio, which have None instead of arguments.
         of_nodes = [entry for entry in self.loop.ready if entry[1] is not None]
         for entry in of_nodes:

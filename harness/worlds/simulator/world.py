@@ -12,7 +12,7 @@ from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis, World
 from sunder.harness.worlds.simulator.runtime import SimNode
-from sunder.harness.worlds.simulator.simulation import SimWorld, find_support
+from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher, find_support
 from sunder.nemeses.fault import FAMILIES
 from sunder.store.runtime import Runtime
 
@@ -24,8 +24,12 @@ class Simulated:
     """
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
-        """Returns a new process of a node. Called at each start of the node."""
+        """Returns a new process of a node, with the `async` methods `start`, `http` and `stop`. Called at each start."""
         raise NotImplementedError
+
+    def watch(self, world: SimWorld) -> Watcher:
+        """Returns the object that checks the invariants of the nodes during a run."""
+        return Watcher()
 
     def while_simulated(self) -> AbstractContextManager[None]:
         """Returns a context manager that stays open during a run, for example to change constants of the nodes' code."""
@@ -49,6 +53,7 @@ class Simulator(World):
             lambda node, runtime: database.simulate(node, nodes, runtime),
             begin=cluster.begin,
             around=database.while_simulated,
+            watch=database.watch,
             clients=test.concurrency if "client" in test.families else 0,
         )
 

@@ -14,8 +14,14 @@ from typing import cast
 
 import msgspec
 
-from sunder.harness.worlds.simulator.copies import Copies, find_home_replicas, missing, payloads, setting
-from sunder.harness.worlds.simulator.horizons import KEYS_MAX, Horizons
+from sunder.harness.databases.dynamo.invariants.copies import (
+    Copies,
+    find_home_replicas,
+    missing,
+    payloads,
+    setting,
+)
+from sunder.harness.databases.dynamo.invariants.horizons import KEYS_MAX, Horizons
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store import invariants, versions

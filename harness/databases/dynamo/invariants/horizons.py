@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
-from sunder.harness.worlds.simulator.copies import find_home_replicas, missing
+from sunder.harness.databases.dynamo.invariants.copies import find_home_replicas, missing
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store.node import Node
 from sunder.store.versions import Version
