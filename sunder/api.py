@@ -44,6 +44,7 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
     else:
         load_plugins()
         plugins.register_test(test)
+        configuration.check_limits(make_settings(test))
         configuration.check_test(test)
         test = label(test)
     if runs is None and not again:

@@ -23,7 +23,6 @@ from sunder.harness.campaign.outcomes import exports, junit, message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Night, Outcomes
 from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
-from sunder.harness.cli.commands import campaign as campaign_command
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve, written
@@ -600,11 +599,11 @@ def test_a_branch_is_compared_with_the_commit_where_it_began(
     begun = repository.git("rev-parse", "HEAD")
     repository.git("branch", "feature")
     repository.commit("Something else", add="other")
-    assert campaign_command.branch_point("feature") == begun
+    assert versions.find_branch_point("feature") == begun
     repository.git("checkout", "--quiet", "--orphan", "shallow")
     repository.commit("Without history")
     with pytest.raises(UsageError, match="no common commit"):
-        campaign_command.branch_point("main")
+        versions.find_branch_point("main")
 
 
 def test_a_branch_answers_for_the_failures_of_its_checkers(

@@ -714,9 +714,9 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
     monkeypatch.setattr(on_nodes, "shrink", shrink)
     settings = resolve({"system": "etcd", "workload": "register", "world": "docker", "seed": 7})
     answer = work(Request(settings=settings, runs=str(tmp_path)), fake_runner.run)
-    assert (answer.verdict, answer.error) == (Valid.INVALID, "")
-    assert answer.folder is not None
-    Shrinker().shrink(Path(answer.folder), settings)
+    assert (answer.verdict, answer.result.error) == (Valid.INVALID, "")
+    assert answer.result.path is not None
+    Shrinker().shrink(Path(answer.result.path), settings)
     assert shrunk == [("etcd", "docker")]
 
 
@@ -739,8 +739,8 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
 def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
-    def note(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
-        left.append(answer.folder)
+    def note(worker: Worker, settings: Settings, result: Result) -> list[FinishedJob]:
+        left.append(result.path)
         return []
 
     monkeypatch.setattr(Worker, "shrink", note)

@@ -58,15 +58,15 @@ def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
     passed, failed = answers(1, 7)
     assert (passed.verdict, passed.archive) == (Valid.VALID, b"")
     assert failed.verdict is Valid.INVALID
-    assert failed.folder is not None
-    assert not Path(failed.folder).exists()
-    here = batch.unpack_folder(failed, Job(resolve({"seed": 7})), "my runs").folder
+    assert failed.result.path is not None
+    assert not Path(failed.result.path).exists()
+    here = batch.unpack_folder(failed, Job(resolve({"seed": 7})), "my runs").result.path
     assert here is not None
     assert here.startswith("my runs/cart/")
     assert (Path(here) / "history.jsonl").is_file()
     report = (Path(here) / "report.html").read_text()
     assert f"sunder explain &#x27;{here}&#x27;" in report
-    assert failed.folder not in report
+    assert failed.result.path not in report
 
 
 @pytest.mark.usefixtures("processes")
@@ -74,8 +74,8 @@ def test_a_verdict_is_kept_if_the_disk_has_no_space_for_the_folder(alone: Path) 
     (sent,) = answers(7)
     (alone / "full").write_text("")
     answer = batch.unpack_folder(sent, Job(resolve({"seed": 7})), "full")
-    assert (answer.verdict, answer.folder) == (Valid.INVALID, None)
-    assert "could not be written" in answer.error
+    assert (answer.verdict, answer.result.path) == (Valid.INVALID, None)
+    assert "could not be written" in answer.result.error
 
 
 @pytest.mark.usefixtures("processes")
@@ -84,8 +84,8 @@ def test_a_folder_that_is_too_large_to_send_is_mentioned_in_the_outcome(
 ) -> None:
     monkeypatch.setattr(batch, "FOLDER_BYTES_MAX", 100)
     (answer,) = answers(7)
-    assert (answer.verdict, answer.folder, answer.archive) == (Valid.INVALID, None, b"")
-    assert "run the seed again on this machine" in answer.error
+    assert (answer.verdict, answer.result.path, answer.archive) == (Valid.INVALID, None, b"")
+    assert "run the seed again on this machine" in answer.result.error
 
 
 @pytest.mark.usefixtures("processes")

@@ -101,8 +101,10 @@ def test_a_valid_job_that_does_not_repeat_is_a_harness_error(second: SecondProce
     request = Request(settings=Settings(workload="uuid4", seed=1), twice=True)
     answer = work(request, execute, second)
     assert answer.verdict is Valid.HARNESS_ERROR
-    assert answer.again is not None and answer.again.startswith("the hash of all messages ")
-    assert answer.message.startswith("harness-error: harness: two runs with the same seed differ: the hash")
+    assert answer.result.again is not None and answer.result.again.startswith("the hash of all messages ")
+    assert answer.result.message.startswith(
+        "harness-error: harness: two runs with the same seed differ: the hash"
+    )
 
 
 def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess) -> None:
@@ -119,7 +121,9 @@ def test_an_invalid_run_that_does_not_repeat_stays_invalid(second: SecondProcess
 
 def test_a_valid_job_is_repeated_only_on_request(second: SecondProcess) -> None:
     settings = Settings(workload="nothing", seed=1)
-    asked = [work(Request(settings=settings, twice=t), execute, second).again for t in (None, False, True)]
+    asked = [
+        work(Request(settings=settings, twice=t), execute, second).result.again for t in (None, False, True)
+    ]
     assert asked == [None, None, "same"]
 
 

@@ -72,9 +72,9 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
     answer = work(request, execute, rare=rare)
     assert answer.verdict is Valid.INVALID
     assert ran == [None, 1, 2]
-    assert answer.folder is not None
-    begun = run_folder.read_run(Path(answer.folder)).settings.reseed
-    assert begun is not None and answer.message.endswith(f"(with --reseed {begun[0][0]}s:2)")
+    assert answer.result.path is not None
+    begun = run_folder.read_run(Path(answer.result.path)).settings.reseed
+    assert begun is not None and answer.result.message.endswith(f"(with --reseed {begun[0][0]}s:2)")
     # The same errors are not rare any more.
     assert work(request, execute, rare=rare).verdict is Valid.VALID
     assert len(ran) == 4

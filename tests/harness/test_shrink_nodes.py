@@ -18,7 +18,7 @@ from commands import printed, refused
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.objects import make_settings
+from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import runner
@@ -161,7 +161,7 @@ def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule],
     def run(settings: Settings, candidate: Schedule, **_: Any) -> Any:
         nonlocal now_s
         now_s += 8 + max(candidate.end, *(e.time for e in candidate.events), 0) / 1e9
-        return ran(settings, candidate)
+        return ran(make_test(settings, candidate))
 
     replace_runs(monkeypatch, run)
     monkeypatch.setattr(on_nodes.time, "monotonic", lambda: now_s)
@@ -279,7 +279,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
 
     def run(settings: Settings, candidate: Schedule, **_: Any) -> Result:
         """Returns an outcome whose witness consists of the first put and the first get."""
-        found = ran(settings, candidate)
+        found = ran(make_test(settings, candidate))
         text = "0 invoke put key=x value=1\n0 ok put\n1 invoke get key=x\n1 ok get value=[]"
         bad = Anomaly(kind=WANTED[1], key="x", message="", witness=(0, 2), without=("", "all is well"))
         verdict = msgspec.structs.replace(found.checks[0], anomalies=(bad,))
@@ -345,7 +345,7 @@ def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: p
     fails = runner.run
 
     def run(settings: Settings, candidate: Schedule, *, lean: bool = False) -> Result:
-        outcome = fails(settings, candidate)
+        outcome = fails(make_test(settings, candidate))
         enough = lean or 7 in {o.value for o in candidate.ops}
         return outcome if enough else msgspec.structs.replace(outcome, checks=())
 
