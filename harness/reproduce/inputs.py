@@ -33,7 +33,7 @@ from sunder.history.shape import ClientMeta
 from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.schedule import Schedule, TimedOp
-from sunder.nemeses.target import nodes_in
+from sunder.nemeses.target import LEADER, nodes_in
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Workload
 
@@ -107,17 +107,16 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         )
         return msgspec.structs.replace(found, witness=witness, context=context)
 
-    def prepare(self, world: str) -> Schedule:
-        """Returns the schedule, prepared for a replay in this world.
+    def pace(self, world: str) -> Schedule:
+        """Returns the schedule, paced for this world.
 
         Real nodes are slower than the simulator. So on real nodes, each event waits for the events that had ended before
-        it began in the original run. If the world may elect another leader, faults that hit the leader are aimed at it.
+        it began in the original run.
         """
-        kind, schedule = find_world(world), self.schedule
-        is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
-        if self.journal is not None and not is_exact:
-            schedule = pacing.order_schedule(schedule, journals.read_journal(self.journal))
-        return schedule if kind.deterministic else schedules.aimed_at_leader(schedule)
+        kind = find_world(world)
+        if self.journal is None or kind.simulated or (kind.deterministic and world == self.settings.world):
+            return self.schedule
+        return pacing.order_schedule(self.schedule, journals.read_journal(self.journal))
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
         verdicts = self.result.checks if self.result is not None else ()
@@ -312,7 +311,7 @@ def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
             raise UsageError(f"{name}: operation {i}: {wrong}")
     for i, fault in enumerate(schedule.faults):
         for node in nodes_in(fault.fault):
-            if node not in nodes:
+            if node not in nodes and (node != LEADER or test.world.deterministic):
                 raise UsageError(f"{name}: fault {i}: {unknown('node', node, nodes)}")
 
 

@@ -23,6 +23,7 @@ from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.replaying import aim
 from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -64,7 +65,7 @@ class Attempts:
         """
         self.count += 1
         self._show(lambda: f"attempt {self.count}: {self.doing}")
-        repeated = rounds.repeated(schedule, self.settings.world)
+        repeated = rounds.repeated(aim(schedule, self.settings.world), self.settings.world)
         result = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
         # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
         same = self.wanted[:2] in {failure[:2] for failure in result.failures}
@@ -112,7 +113,7 @@ class Attempts:
 def shrink(source: Input, settings: Settings, wanted: Failure, budget_s: float) -> Shrunk:
     """Shrinks the schedule as far as the budget allows. After an interrupt, returns the smallest failing schedule so far."""
     began = time.monotonic()
-    schedule = source.prepare(settings.world)
+    schedule = source.pace(settings.world)
     shrunk, rate = Shrunk(schedule=schedule, attempts=0), confidence.Rate()
     interrupted = False
     with screen.line() as show:

@@ -29,7 +29,7 @@ from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
 from sunder.history.journal import read_journal
 from sunder.nemeses.fault import FAMILY_OF
-from sunder.nemeses.schedule import Schedule
+from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
 
 def replay(
@@ -53,7 +53,7 @@ def replay(
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
     check_finished(source)
     note_changes(source.environment)
-    world, schedule = find_world(settings.world), source.prepare(settings.world)
+    world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
     # In an emulated machine, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
     # of this work. So the repeated run must choose them again, or its history would differ.
     from_seed = is_repeatable(source, settings) and not world.simulated
@@ -75,6 +75,11 @@ def replay(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
         )
     return result
+
+
+def aim(schedule: Schedule, world: str) -> Schedule:
+    """Aims the faults that hit the leader at the leader again, if the nodes may elect another one in this world."""
+    return schedule if find_world(world).deterministic else aimed_at_leader(schedule)
 
 
 def _run(
@@ -179,7 +184,7 @@ def note_changes(environment: Mapping[str, Any]) -> None:
 def open_shell(source: Input, settings: Settings, seconds: float) -> None:
     """Repeats a run up to this time, and opens a shell there. Raises UsageError if the world cannot do that."""
     _check_moment(source, seconds)
-    test = build_test(settings, None if is_repeatable(source, settings) else source.prepare(settings.world))
+    test = build_test(settings, None if is_repeatable(source, settings) else source.pace(settings.world))
     test.world.open_shell(test, seconds)
 
 

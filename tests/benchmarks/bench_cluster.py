@@ -201,7 +201,7 @@ def estimate(way: Way, folder: Path) -> None:
     sent = [Request(settings=r.job.settings) for r in results]
     there, back = (
         len(batch.pack(sent)) / len(results),
-        len(batch.pack([r.answer for r in results])) / len(results),
+        len(batch.pack(results)) / len(results),
     )
     print(f"bytes per job in a batch of {len(results)}: {there:.0f} sent to the worker, {back:.0f} sent back")
 

@@ -63,12 +63,11 @@ def night(
                 message=t.message or f"{t.verdict}, as expected",
                 fingerprints=t.fingerprints,
                 seconds=s.seed / 10,
-                events=1_000 * s.seed,
                 path=t.folder,
                 error=t.error,
                 again=t.again,
             )
-            outcomes.record(begun, FinishedJob(job, answer, t.attempts))
+            outcomes.record(begun, FinishedJob(job, answer, t.attempts, events=1_000 * s.seed))
         if finished:
             outcomes.finish(begun, f"{began + timedelta(minutes=10):%Y-%m-%dT%H:%M:%SZ}")
         return begun.id

@@ -26,7 +26,6 @@ from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.worker import Request
 from sunder.harness.config.configuration import resolve
-from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.reproduce.confidence import Rate
@@ -45,7 +44,7 @@ def processes() -> Generator[None]:
         batch._end(worker)
 
 
-def answers(*seeds: int, seconds: float = 60.0) -> list[Result]:
+def answers(*seeds: int, seconds: float = 60.0) -> list[FinishedJob]:
     """Runs the jobs as a Dask worker does."""
     requests = [Request(settings=resolve({"seed": seed}), runs="runs") for seed in seeds]
     reply = batch.run(environment.build(), FAKE, batch.pack(requests), seconds)

@@ -96,11 +96,11 @@ def answering(monkeypatch: pytest.MonkeyPatch, answer: emulated.Answer) -> list[
 
 def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPatch) -> None:
     simulated = run_settings(Settings(workload="register", nemesis=(), time_seconds=2, seed=1))
-    recorded = Recorded(journal=simulated.journal, logs={"n1": "ready"}, environment={})
+    recorded = Recorded(journal=simulated.recorded.journal, logs={"n1": "ready"}, environment={})
     answering(monkeypatch, recorded)
     seen: list[Progress] = []
     outcome = run_settings(ETCD, progress=seen.append)
-    assert (outcome.verdict, outcome.recorded.journal) == (simulated.verdict, simulated.journal)
+    assert (outcome.verdict, outcome.recorded.journal) == (simulated.verdict, simulated.recorded.journal)
     assert outcome.recorded.logs == {"n1": "ready"}
     assert [progress.ok for progress in seen] == [8]
 
@@ -545,7 +545,7 @@ def test_a_seed_repeats_a_race_between_two_threads(at_home: Path) -> None:
         if first.verdict is Valid.INVALID:
             break
     assert first.verdict is Valid.INVALID, "ten seeds have not shown the race"
-    assert first.recorded.journal == run_settings(settings).journal
+    assert first.recorded.journal == run_settings(settings).recorded.journal
 
 
 FAULTS = """

@@ -610,7 +610,7 @@ def test_a_schedule_gives_the_same_history_byte_for_byte(rate: str) -> None:
     schedule = load_schedule(encode_schedule(Schedule.from_history(history)))
     second = scene()
     second.run(follow_schedule(schedule))
-    assert second.recorded.journal.bytes() == first.recorded.journal.bytes()
+    assert second.journal.bytes() == first.journal.bytes()
 
 
 class Slow(VirtualWorld):

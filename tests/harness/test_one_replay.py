@@ -61,6 +61,8 @@ def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_lea
     assert of_api is not None and of_api == of_command
     assert of_api.faults[0].after and any(op.after for op in of_api.ops)
     assert of_api.faults[0].fault == Kill((LEADER,))
+    sunder.replay(of_api, world="docker")  # the folder of a replay keeps this schedule
+    assert played[-1] == of_api
 
 
 def test_a_saved_result_cannot_name_another_folder(calm: Path) -> None:

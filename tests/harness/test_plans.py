@@ -27,7 +27,13 @@ from sunder.nemeses.target import is_late, nodes_in
 DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 
-SHORT = {"workload": "register", "time": "10s", "nemesis_interval": "1s", "rate": 50, "seed": 5}
+SHORT: dict[str, Any] = {
+    "workload": "register",
+    "time": "10s",
+    "nemesis_interval": "1s",
+    "rate": 50,
+    "seed": 5,
+}
 
 
 def settings(**more: Any) -> Settings:

@@ -34,18 +34,24 @@ from sunder.nemeses.fault import FAMILY_OF, Action, Disruption, Evidence
 from sunder.workloads import WORKLOADS
 from sunder.workloads.requests import ContextInvoker
 
-SHORT = {"workload": "register", "time": "4s", "nemesis_interval": "1s", "rate": 50, "seed": 5}
+SHORT: dict[str, Any] = {
+    "workload": "register",
+    "time": "4s",
+    "nemesis_interval": "1s",
+    "rate": 50,
+    "seed": 5,
+}
 
 
-def settings(**more: object) -> Settings:
+def settings(**more: Any) -> Settings:
     return resolve({**SHORT, **more})
 
 
-def run(**more: object) -> Result:
+def run(**more: Any) -> Result:
     return sunder.run(**{**SHORT, **more})
 
 
-def guarantees(**more: object) -> dict[str, Any]:
+def guarantees(**more: Any) -> dict[str, Any]:
     return declared_by(settings(**more))
 
 

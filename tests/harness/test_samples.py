@@ -20,8 +20,8 @@ SETTINGS = Settings(
 
 def test_collecting_metrics_does_not_affect_a_run(tmp_path: Path) -> None:
     with_metrics, without = run_settings(SETTINGS, folder=tmp_path), run_settings(SETTINGS)
-    assert with_metrics.recorded.trace == without.trace
-    assert with_metrics.recorded.journal == without.journal
+    assert with_metrics.recorded.trace == without.recorded.trace
+    assert with_metrics.recorded.journal == without.recorded.journal
     taken = samples.read_samples(tmp_path / samples.FILE)
     assert {s.node for s in taken} == {"n1", "n2", "n3", "n4", "n5"}
     assert any(s.values is None for s in taken), "every node answered all the time"
