@@ -95,8 +95,8 @@ def test_a_batch_returns_unstarted_jobs_when_its_time_is_up() -> None:
 @pytest.mark.usefixtures("processes")
 def test_a_worker_continues_after_a_job_crashed_its_process() -> None:
     crashed, passed = answers(13, 1)
-    assert crashed.message == "The worker crashed (exit code 3)."
-    assert "last words" in crashed.error
+    assert crashed.result.message == "The worker crashed (exit code 3)."
+    assert "last words" in crashed.result.error
     assert passed.verdict is Valid.VALID
 
 

@@ -97,7 +97,7 @@ def answering(monkeypatch: pytest.MonkeyPatch, answer: emulated.Answer) -> list[
 def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPatch) -> None:
     simulated = run_settings(Settings(workload="register", nemesis=(), time_seconds=2, seed=1))
     recorded = Recorded(journal=simulated.recorded.journal, logs={"n1": "ready"}, environment={})
-    answering(monkeypatch, recorded)
+    answering(monkeypatch, (recorded, b""))
     seen: list[Progress] = []
     outcome = run_settings(ETCD, progress=seen.append)
     assert (outcome.verdict, outcome.recorded.journal) == (simulated.verdict, simulated.recorded.journal)
@@ -295,7 +295,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))
             recorder.complete(invoked.complete_as("ok", op.value))
         recorded = Recorded(journal=journal.bytes(), logs={}, environment={})
-        return zlib.compress(msgspec.msgpack.encode(recorded))
+        return zlib.compress(msgspec.msgpack.encode((recorded, b"")))
 
     monkeypatch.setattr(saved, "answer", fake)
     monkeypatch.setattr(doctor, "emulator_problem", lambda: "")
