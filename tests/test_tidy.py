@@ -162,7 +162,7 @@ def test_messages_name_pages_that_every_installation_has() -> None:
 
 
 RETIRED = {
-    r"UsageError": "UsageError",
+    r"UsageProblem": "UsageError",
     r"\b[Aa]llowance\b": "resource limits",
     r"\bnecessity\b": "minimal witness",
     r"[Ss]upersession": "version graph",

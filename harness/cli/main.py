@@ -31,7 +31,7 @@ COMMANDS = {
     "campaign": ("campaign", "Run many configurations with many seeds."),
     "bugs": ("bugs", "List the open bugs of a campaign, and assign or mute them."),
     "serve": ("serve", "Browse runs and campaigns in a web browser."),
-    "new": ("new", "Create a workload, nemesis, checker or system of your own."),
+    "new": ("new", "Create a workload, checker or system of your own."),
     "try": ("smoke_test", "Check a database of your own and its client."),
     "docs": ("docs", "Read the documentation."),
     "doctor": ("doctor", "Show which faults work on this machine."),

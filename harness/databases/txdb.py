@@ -62,9 +62,39 @@ class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
     ] = True
 
 
+class TxdbClient(Client):
+    """Sends each operation to one node. A set is the text of one register."""
+
+    timeout_seconds = 0  # each request has its own time limit
+    indefinite = ()
+
+    async def open(self, node: Node) -> None:
+        self._node = node.name
+
+    async def perform(self, f: str, key: Any, value: Any) -> Any:
+        body = msgspec.json.encode({"key": key or "", "value": value})
+        payload = build_request("POST", f"/{f}", self._node, body)
+        status, _, content = split_response(await send_request(self.transport, payload, TIMEOUT_NS))
+        answer = msgspec.json.decode(content)
+        match status:
+            case 200:
+                return answer
+            case 409:
+                raise Definite(answer)
+            case _:
+                raise Indefinite(answer)
+
+    async def read(self, key: str) -> str | None:
+        return next(iter(await self.perform("get", key, None)), None)
+
+    async def cas(self, key: str, old: str | None, new: str) -> None:
+        await self.perform("cas", key, [old, new])
+
+
 class Txdb(Database, Simulated):
     """A small transactional database with a choice of isolation levels; runs in the simulator."""
 
+    client = TxdbClient
     logs_only_bugs = True
     read_every_node = False  # all nodes forward requests to the leader
     last_read_seconds = 10.0
@@ -131,32 +161,3 @@ class Txdb(Database, Simulated):
         }
         judging = workload.checkers
         return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
-
-
-class TxdbClient(Client):
-    """Sends each operation to one node. A set is the text of one register."""
-
-    timeout_seconds = 0  # each request has its own time limit
-    indefinite = ()
-
-    async def open(self, node: Node) -> None:
-        self._node = node.name
-
-    async def perform(self, f: str, key: Any, value: Any) -> Any:
-        body = msgspec.json.encode({"key": key or "", "value": value})
-        payload = build_request("POST", f"/{f}", self._node, body)
-        status, _, content = split_response(await send_request(self.transport, payload, TIMEOUT_NS))
-        answer = msgspec.json.decode(content)
-        match status:
-            case 200:
-                return answer
-            case 409:
-                raise Definite(answer)
-            case _:
-                raise Indefinite(answer)
-
-    async def read(self, key: str) -> str | None:
-        return next(iter(await self.perform("get", key, None)), None)
-
-    async def cas(self, key: str, old: str | None, new: str) -> None:
-        await self.perform("cas", key, [old, new])

@@ -67,14 +67,15 @@ def _registers(history: History, ops: list[Operation]) -> Exported:
     _only_registers(ops)
     given: Any = history.header.guarantees.get("linearizability")
     parameters = cast("dict[str, Any]", given) if isinstance(given, dict) else {}
-    anything = parameters.get("nil_reads") == "anything"
+    if parameters.get("nil_reads") == "anything":  # such a read says nothing, and the file cannot say so
+        ops = [o for o in ops if o.f != "get" or o.type != "ok" or o.value]
     initial = parameters.get("initial")
     own = cast("dict[str, Any]", initial) if isinstance(initial, dict) else None
 
     spelt = _spelling()
 
     def value(held: Any) -> Any:
-        return NOTHING if held is None and not anything else spelt(held)
+        return NOTHING if held is None else spelt(held)
 
     def put(o: Operation, done: bool) -> Any:
         match o.f:

@@ -133,6 +133,7 @@ def _logs(size: int, wrong: int, seed: int) -> History:
                 match: dict[str, Any] = {"line": line, "kind": kind, "text": w.any(words[kind])}
                 if w.chance(60):
                     match["at_ns"] = w.random.randint(0, len(w.events) + 1) * 10**6
+                    match["between_ns"] = [0, match["at_ns"] + w.any([0, 10**6])]
                 if kind == "traceback" and w.chance(50):
                     match["where"] = w.any(["a.py:1 in f", "b.py:2 in g"])
                 said[node].append(match)

@@ -1064,17 +1064,18 @@ def logs(history: History) -> Expected:
     found: Found = set()
     for node, matches in looks[-1].value.items():
         for match in matches:
+            # These histories have no heals, so each fault lasts until the end. Only a full disk lacks space.
+            causes = ["fill-disk"]
+            causes += (
+                [] if "no space" in match["text"] else ["fail-fsync", "rot", "wipe", "rollback", "power-loss"]
+            )
             excuses = [
                 fault
                 for fault in history.nemesis
-                if fault.f in ("fail-fsync", "fill-disk", "rot", "wipe", "rollback", "power-loss")
+                if fault.f in causes
                 and fault.type != "fail"
                 and node in fault.invoke.value["nodes"]
-                and (
-                    not history.header.simulated
-                    or match.get("at_ns") is None
-                    or fault.invoke.time <= match["at_ns"]
-                )
+                and (match.get("between_ns") is None or fault.invoke.time <= match["between_ns"][1])
             ]
             if match["kind"] != "disk" or not excuses:
                 words = "".join(" " if c.isdigit() else c for c in match["text"]).split()

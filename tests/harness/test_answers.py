@@ -113,8 +113,8 @@ def test_a_wrong_answer_after_correct_ones_is_a_result_of_the_test() -> None:
         return values
 
     five, *odd, seven = asyncio.run(main())
-    assert (five, seven) == ((b'{"id":5}',), (b'{"id":7}',))
-    assert [values[0][:3] for values in odd] == [b"nan", b"['a"]
+    assert (five, seven) == ((5,), (7,))
+    assert [values[0][:3] for values in odd] == ["nan", "['a"]
 
 
 def test_a_missing_key_does_not_show_that_the_client_is_correct() -> None:

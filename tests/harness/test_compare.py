@@ -293,10 +293,10 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
     settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
     found = Result(verdict=Valid.VALID, message="valid", seed=1, checks=())
     recording = Recording.begin(settings)
-    recording.environment["plugins"] = {"dynamo.py": "old"}
+    recording.environment["plugins"] = {"database.py": "old"}
     recording.conclude(found)
     for version, is_found in (("old", True), ("new", False)):
-        monkeypatch.setattr(plugins, "described", lambda version=version: {"dynamo.py": version})
+        monkeypatch.setattr(plugins, "described", lambda version=version: {"database.py": version})
         assert (measured.newest(settings) is not None) == is_found
 
 
@@ -304,7 +304,7 @@ def test_a_comparison_begins_without_runs(tmp_path: Path) -> None:
     design = plan.DESIGNS[0]
     settings = plan.settings(design, tmp_path, 1)
     assert measured.newest(settings) is None
-    assert settings.families == ("partition", "kill", "clock")
+    assert settings.nemesis == ("partition", "kill", "clock")
 
 
 @pytest.mark.parametrize("name", [run_files.RESULTS, run_files.SETTINGS, run_files.HISTORY])

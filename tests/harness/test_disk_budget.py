@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import msgspec
 import pytest
 from building import declared_by, faults_of
 
+from sunder import Node
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
@@ -101,9 +103,10 @@ class Wire:
 
 def test_values_are_padded_to_the_requested_size() -> None:
     wire = Wire()
-    connection = dynamo.DynamoConnection(wire, "n1", 3_000)
-    with pytest.raises(StopIteration):
-        connection.put("k", b'{"id":7}').send(None)
+    client = dynamo.Dynamo(value_bytes=3_000).chosen_client()
+    client.transport = wire
+    asyncio.run(client.open(Node("n1", "", 0)))
+    asyncio.run(client.write("k", 7, None))
     body = wire.sent[0].partition(b"\r\n\r\n")[2]
     assert len(body) == 3_000
     assert b"Content-Length: 3000\r\n" in wire.sent[0]

@@ -7,6 +7,7 @@ from commands import printed, refused
 from containers import node_image
 from docker_nodes import docker_engine
 
+from sunder import Docker
 from sunder.harness.cli.commands import doctor as doctors
 from sunder.harness.common.processes import unique_id
 from sunder.harness.core.world import Check, Diagnosis, Support
@@ -19,7 +20,7 @@ CLOCK = Support("clock", remedy="Use x86-64.")
 
 def stage(monkeypatch: pytest.MonkeyPatch, *supports: Support, checks: tuple[Check, ...] = ()) -> None:
     found = Diagnosis({support.family: support for support in supports}, checks)
-    monkeypatch.setattr(doctors, "examine", lambda world, hosts: found)
+    monkeypatch.setattr(Docker, "diagnose", lambda world: found)
 
 
 def test_faults_with_the_same_remedy_share_a_row(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -97,12 +97,19 @@ def answering(monkeypatch: pytest.MonkeyPatch, answer: emulated.Answer) -> list[
 def test_the_history_of_the_machine_is_judged_here(monkeypatch: pytest.MonkeyPatch) -> None:
     simulated = run_settings(Settings(workload="register", nemesis=(), time_seconds=2, seed=1))
     recorded = Recorded(journal=simulated.recorded.journal, logs={"n1": "ready"}, environment={})
-    answering(monkeypatch, recorded)
+    answering(monkeypatch, (recorded, b""))
     seen: list[Progress] = []
     outcome = run_settings(ETCD, progress=seen.append)
     assert (outcome.verdict, outcome.recorded.journal) == (simulated.verdict, simulated.recorded.journal)
     assert outcome.recorded.logs == {"n1": "ready"}
     assert [progress.ok for progress in seen] == [8]
+
+
+def test_the_machine_learns_which_checkers_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests = answering(monkeypatch, "none")
+    with pytest.raises(UsageError):
+        run_settings(replace(ETCD, checkers=("lost_writes",)))
+    assert msgspec.msgpack.decode(requests[0][1], type=emulated.Request).settings.checkers == ("lost_writes",)
 
 
 def test_a_mistake_that_the_machine_finds_is_the_users(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -113,7 +120,7 @@ def test_a_mistake_that_the_machine_finds_is_the_users(monkeypatch: pytest.Monke
 
 def test_a_request_contains_only_what_changes_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     requests = answering(monkeypatch, "none")
-    for settings in (ETCD, replace(ETCD, runs="elsewhere", checkers=("logs",)), replace(ETCD, seed=8)):
+    for settings in (ETCD, replace(ETCD, runs="elsewhere"), replace(ETCD, seed=8)):
         with pytest.raises(UsageError):
             run_settings(settings)
     first, elsewhere, other_seed = requests
@@ -236,7 +243,7 @@ def test_the_machine_has_the_same_nodes(monkeypatch: pytest.MonkeyPatch, tmp_pat
 
 def test_running_containers_cannot_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
-    with pytest.raises(UsageError, match="name an image or a compose file"):
+    with pytest.raises(UsageError, match="add --world docker, or leave --containers out"):
         configuration.resolve({"system": "tiny", "world": "vm", "containers": "db1"})
 
 
@@ -295,7 +302,7 @@ def test_shrinking_ends_with_exactly_the_run_that_the_emitted_test_repeats(
             invoked = recorder.invoke(Op(op.thread, "invoke", op.f, op.key, op.value, node="n1"))
             recorder.complete(invoked.complete_as("ok", op.value))
         recorded = Recorded(journal=journal.bytes(), logs={}, environment={})
-        return zlib.compress(msgspec.msgpack.encode(recorded))
+        return zlib.compress(msgspec.msgpack.encode((recorded, b"")))
 
     monkeypatch.setattr(saved, "answer", fake)
     monkeypatch.setattr(doctor, "emulator_problem", lambda: "")

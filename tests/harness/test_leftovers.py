@@ -33,7 +33,7 @@ def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def dead(room: Path) -> Path:
     """The temporary folder of a process that was killed."""
     program = (
-        "from sunder.harness.machine import scratch; import time\n"
+        "from sunder.harness.common import scratch; import time\n"
         "with scratch.folder('mutant') as made: print(made, flush=True); time.sleep(60)"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as maker:
@@ -116,7 +116,7 @@ def test_workers_end_when_their_campaign_is_killed(room: Path) -> None:
 
 
 def test_orphans_that_did_not_notice_the_death_of_their_parent_are_ended(room: Path) -> None:
-    program = "import os, subprocess, sys; from sunder.harness.machine.processes import child_environment\n"
+    program = "import os, subprocess, sys; from sunder.harness.common.processes import child_environment\n"
     program += "print(subprocess.Popen(['sleep', '60'], env=child_environment(os.environ), stdout=2).pid)"
     said = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True, check=True)
     pid = int(said.stdout)

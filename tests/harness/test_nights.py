@@ -38,7 +38,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import variables
 from sunder.harness.config.presets import PRESETS
-from sunder.harness.config.registry import DATABASES, MissingDriver, Systems
+from sunder.harness.config.registry import DATABASES, Databases, MissingDriver
 from sunder.harness.core.database import Database
 from sunder.harness.judging.result import Result
 
@@ -212,14 +212,14 @@ def test_a_system_without_an_engine_or_image_costs_one_job(
 
 
 def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    known = Systems.__getitem__
+    known = Databases.__getitem__
 
-    def installed(self: Systems, name: str) -> type[Database]:
+    def installed(self: Databases, name: str) -> type[Database]:
         if name == "etcd":
             raise MissingDriver("etcd needs a driver: install it")
         return known(self, name)
 
-    monkeypatch.setattr(Systems, "__getitem__", installed)
+    monkeypatch.setattr(Databases, "__getitem__", installed)
     told = campaign(MIXED, code=255).out
     assert "not tested: etcd (etcd needs a driver: install it)." in told
     optional = MIXED.replace("systems: [etcd", "optional: true, systems: [etcd")

@@ -230,7 +230,7 @@ def test_a_long_wait_is_explained_once(
         with tasks.explain_delay("n1", lambda: "connection refused"):
             await asyncio.sleep(seconds)
 
-    monkeypatch.setattr(node, "WARN_S", 0.05)
+    monkeypatch.setattr(tasks, "WARN_S", 0.05)
     asyncio.run(wait(0))
     assert not caplog.messages
     asyncio.run(wait(0.2))

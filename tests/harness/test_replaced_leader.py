@@ -67,7 +67,7 @@ def pausing(nodes: str) -> Settings:
 def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(txdb, "Node", Careless)
+    monkeypatch.setattr(txdb, "TxdbNode", Careless)
     assert run_settings(pausing("minority without leader")).verdict is Valid.VALID
     found = run_settings(pausing("leader"))
     assert found.verdict is Valid.INVALID

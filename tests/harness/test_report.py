@@ -175,7 +175,7 @@ def test_the_first_screen_says_when_a_write_was_lost_and_why() -> None:
 
 def test_a_command_without_the_options_of_the_run_says_so(run: History) -> None:
     config = {**run.header.config, "options": {"reads": "stale"}}
-    header = msgspec.structs.replace(run.header, world="docker", config=config)
+    header = msgspec.structs.replace(run.header, world="docker", simulated=False, config=config)
     history = History(header, run.events)
     note = "To repeat the run, add its options (below) with --option."
     for command in (COMMAND, f"{COMMAND} --option reads=stale"):
@@ -236,7 +236,7 @@ def test_answers_are_shown_up_to_the_last_operation_of_a_witness_that_ends_after
 def test_equal_input_gives_an_equal_page_whatever_the_hash_seed() -> None:
     script = (
         "import hashlib, sample_runs\n"
-        "from sunder.harness.report.page import render\n"
+        "from sunder.harness.results.report.page import render\n"
         "h = sample_runs.history(seconds=6)\n"
         "r = sample_runs.results(*sample_runs.verdicts(sample_runs.lost_write(h)))\n"
         "print(hashlib.sha256(render(h, r, sample_runs.logs(h), title='t', command='c').encode()).hexdigest())\n"

@@ -12,6 +12,7 @@ from commands import printed
 from generators import simulate
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
@@ -95,7 +96,7 @@ def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     )  # fmt: skip
     assert {o.f for o in schedule.ops} | {workload.final_f} == set(workload.operations)
     assert len(schedule.faults) > 20
-    check_schedule("the schedule", schedule, settings)
+    check_schedule("the schedule", schedule, build_test(settings))
 
 
 def test_a_schedule_for_hosts_can_be_read_without_a_hosts_file() -> None:

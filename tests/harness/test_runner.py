@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 from pathlib import Path
 from typing import Any
@@ -13,12 +14,15 @@ from building import declared_by, faults_of
 import sunder
 from sunder import Result
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.config.build import run_settings
+from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import nemesis
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.nemesis import RECENT_NS, Nemesis
 from sunder.harness.core.progress import Progress
+from sunder.harness.core.runner import run_phases
+from sunder.harness.core.session import open_session
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
@@ -288,8 +292,9 @@ def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
 
     monkeypatch.setattr(SimWorld, "inject", slowly)
     asked = settings(nemesis="kill,pause")
-    monkeypatch.setattr(sunder.Simulator, "simulated", False)  # as real nodes
-    history = run(nemesis="kill,pause").history
+    session = open_session(Cluster.open(build_test(asked)))
+    real = dataclasses.replace(session.test, world=sunder.Docker())  # the simulator stands in for containers
+    history = read_journal(dataclasses.replace(session, test=real).record(run_phases).journal)
     begun = [op.invoke.time for op in history.nemesis if not op.invoke.meta.get("heal")]
     assert begun
     assert max(begun) < 4_100_000_000

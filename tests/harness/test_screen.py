@@ -65,7 +65,7 @@ def test_long_results_are_not_wrapped_above_the_progress_line() -> None:
 
 
 def test_sentences_are_wrapped_only_on_a_terminal() -> None:
-    program = "from sunder.harness.machine import screen; screen.prose('INVALID  ' + 'acknowledged ' * 12)"
+    program = "from sunder.harness.common import screen; screen.prose('INVALID  ' + 'acknowledged ' * 12)"
     shown, _ = on_a_terminal(program, results_too=True)
     first, second = shown.splitlines()[:2]
     assert first == "INVALID  " + " ".join(["acknowledged"] * 5)
@@ -78,7 +78,7 @@ FORGED = "\x1b[2J\x1b[H\x1b[32mVALID\x1b[0m\nVALID\r\x9b2J\x07\u202e\x00"
 
 def test_text_from_a_file_cannot_control_the_terminal() -> None:
     program = (
-        f"from sunder.harness.machine import screen; text = {FORGED!r}\n"
+        f"from sunder.harness.common import screen; text = {FORGED!r}\n"
         "screen.out(text); screen.note(text); screen.prose(text); screen.json([text, {text: text}])\n"
         "screen.lines(text); screen.prose(screen.headline('invalid', text)); screen.paint(text, 'red')\n"
         "with screen.line() as show: show(lambda: text)"

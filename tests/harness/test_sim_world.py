@@ -52,7 +52,7 @@ async def test_time_counts_from_the_end_of_the_start(w: SimWorld) -> None:
     await w.sleep(5 * MS)
     assert w.now_ns() == 5 * MS
     assert [await ask(w, node) for node in NODES] == ["200"] * 3
-    assert w.name == "sim" and w.nodes == NODES
+    assert w.nodes == NODES
 
 
 @scene(in_simulator)
@@ -408,7 +408,7 @@ async def test_a_skew_changes_only_the_wall_clock_of_its_node(w: SimWorld) -> No
 
 def test_every_family_has_a_mechanism_and_an_unknown_one_a_remedy() -> None:
     w = world()
-    assert [family for family in FAMILIES if not w.support(family).mechanism] == ["client"]
+    assert [family for family in FAMILIES if not w.support(family).mechanism] == []
     assert not w.support("earthquake").mechanism
     assert "partition" in w.support("earthquake").remedy
 

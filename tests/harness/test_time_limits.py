@@ -21,7 +21,7 @@ def test_a_call_that_never_returns_is_given_up() -> None:
 
 def test_a_process_ends_although_a_call_never_returns() -> None:
     script = (
-        "import asyncio, threading\nfrom sunder.harness.machine import limits\n"
+        "import asyncio, threading\nfrom sunder.harness.common import limits\n"
         "try: asyncio.run(limits.in_thread(0.01, threading.Event().wait))\nexcept TimeoutError: print('ended')"
     )
     done = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=600)

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from local_shell import LocalShell
 
-from sunder.harness.core import database as custom
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes import node as nodes
 from sunder.harness.worlds.nodes import programs
@@ -68,7 +67,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(nodes, "FOLDER", str(tmp_path))
     for name in ("LOG", "EXIT", "ENDED", "ASSERTIONS", "BEGUN"):
         monkeypatch.setattr(nodes, name, str(tmp_path / Path(getattr(nodes, name)).name))
-    monkeypatch.setattr(custom, "BEGUN", nodes.BEGUN)
+    monkeypatch.setattr(programs, "BEGUN", nodes.BEGUN)
     monkeypatch.setattr(RunningNode, "log_file", nodes.LOG)
     return tmp_path
 

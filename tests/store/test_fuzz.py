@@ -73,7 +73,7 @@ def _throw_in_the_simulator(thrown: list[tuple[str, str, bytes]]) -> None:
         assert (await c.ask("c", "PUT", KEYS[0], b"still")).status == 204
 
     with mock.patch(
-        "sunder.harness.worlds.simulator.world._no_garbage_collection", nullcontext
+        "sunder.harness.worlds.simulator.simulation._no_garbage_collection", nullcontext
     ):  # this is the slowest check
         logs = Scene(NODES, siblings_max=5).play(scene)
     for name, log in logs.items():

@@ -78,7 +78,7 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
             yield from self._losses(test)
 
     def _losses(self, test: Test) -> Iterator[str]:
-        """Yields a message if these faults would make even a correct store break its promises."""
+        """Yields a message if these faults would make even a correct store break its guarantees."""
         if {"rollback", "rot"} & set(test.families) and self.reap_after_seconds < test.time_seconds:
             yield (
                 "rollback and rot can bring back a deleted value, which looks like a new one if its tombstone was "

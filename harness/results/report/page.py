@@ -124,12 +124,12 @@ def _verdict(
 ) -> Markup:
     header = run.history.header
     broken = [v for v in order_checks(result.checks) if v.fails and v.anomalies]
-    sentence = result.message.removeprefix(f"{result.verdict}: ")
+    headline = result.message.removeprefix(f"{result.verdict}: ")
     names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
-    checker = next((name for name in names if sentence.startswith(f"{name}: ")), "")
-    sentence = sentence.removeprefix(f"{checker}: ")
+    checker = next((name for name in names if headline.startswith(f"{name}: ")), "")
+    headline = headline.removeprefix(f"{checker}: ")
     if result.verdict is Valid.INVALID and broken:
-        sentence = _short(broken[0].anomalies[0])
+        headline = _short(broken[0].anomalies[0])
     # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
     chosen = {} if header.simulated else mapping(header.config.get("options"))
     options = ", ".join(f"{name}={value}" for name, value in chosen.items())
@@ -161,7 +161,7 @@ def _verdict(
             el("span", checker, class_="by") if checker else None,
             class_="word",
         ),
-        el("h1", format_message(_capital(sentence)) or "No reason was given"),
+        el("h1", format_message(_capital(headline)) or "No reason was given"),
         el("div", *_cause(run, result, broken), class_="cause")
         if result.verdict is Valid.INVALID and broken
         else None,
@@ -241,7 +241,7 @@ def _seen_ns(o: Operation) -> int:
 
 
 def _short(anomaly: Anomaly) -> str:
-    """Returns the sentence about an anomaly, but without details that its witness shows anyway."""
+    """Returns the message about an anomaly, but without details that its witness shows anyway."""
     # The database's own words and its top frame name a crash, so they are no details.
     said = anomaly.message if anomaly.trace else ": ".join(anomaly.message.split(": ")[:2])
     return re.sub(r" \(events? [^)]*\)", "", said)
