@@ -178,4 +178,6 @@ def __getattr__(name: str) -> Any:
     for module, names in PUBLIC.items():
         if name in names:
             return getattr(import_module(f"sunder.{module}"), name)
+    if name in ("databases", "nemeses", "workloads"):
+        return import_module(f"sunder.{name}")
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")

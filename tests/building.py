@@ -11,6 +11,7 @@ import msgspec
 import sunder
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import guarantees
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.validation import find_problems
 from sunder.harness.worlds.nodes.program import Program
@@ -76,4 +77,4 @@ def faults_of(settings: Settings, seed: int) -> list[TimedFault]:
 def declared_by(settings: Settings) -> dict[str, Any]:
     """Returns the guarantees of a run with these settings."""
     test = build_test(settings)
-    return test.database.guarantees_by_checker(test.workload)
+    return guarantees.collect(test.database, test.workload)

@@ -1,4 +1,4 @@
-"""Sends the clients' requests to the store. Composite operations record each request separately."""
+"""The invokers of workloads that read and write single keys. Composite operations record each request separately."""
 
 from collections.abc import Callable
 from typing import Any

@@ -22,7 +22,9 @@ def build_test(settings: Settings, schedule: Schedule | None = None, *, lean: bo
 def label(test: Test) -> Test:
     """Adds a name and the settings to a test. Its history keeps them, so that any run can be repeated from its files."""
     settings = make_settings(test)
-    return replace(test, name=settings.title, config=configuration.recorded(settings, test.database.drawn))
+    return replace(
+        test, name=test.name or settings.title, config=configuration.recorded(settings, test.database.drawn)
+    )
 
 
 def run_settings(

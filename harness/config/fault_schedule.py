@@ -98,7 +98,7 @@ def _find_misfit(fault: Action, test: Test) -> str:
     """Returns why a fault is impossible in a test, or ""."""
     database = test.database
     for name in nodes_in(fault):
-        if (key := key_of(name)) and key not in (keys := test.workload.keys(test.load)):
+        if (key := key_of(name)) and key not in (keys := test.workload.keys(test.workload_options)):
             return f"{unknown('key', key, keys)}; the workload {test.workload.name} uses these"
         if (name == LEADER or group_of(name)) and not database.knows_leader():
             return f"{database.name} does not say which node leads: name a node, or add a method `leader` to its client"

@@ -1,4 +1,4 @@
-"""Converts settings to the objects of a test, and back. This is the only place that looks up their names."""
+"""Converts settings to the objects of a test, and back."""
 
 import secrets
 from dataclasses import fields

@@ -14,6 +14,7 @@ import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, MutableMapping
 from contextlib import suppress
+from dataclasses import fields
 from importlib.metadata import entry_points, packages_distributions, version
 from pathlib import Path
 from types import ModuleType
@@ -130,6 +131,9 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
     return entry.name
 
 
+WORLD_FIELDS = tuple(dict.fromkeys(each.name for world in WORLDS.values() for each in fields(world)))
+"""The fields that a world can have, because settings exist for them."""
+
 NEEDS = {
     "checker": ("name", "check"),
     "workload": ("name", "description", "checkers", "operations", "final_f", "keys", "generator", "invoker"),
@@ -151,6 +155,8 @@ def _problem(noun: str, thing: Any) -> str:
         return str(unknown("final_f", thing.final_f, thing.operations))
     if noun == "workload":
         return _wrong_names("checkers", thing.checkers, CHECKERS, "list the checkers that judge it")
+    if noun == "world" and (own := [each.name for each in fields(thing) if each.name not in WORLD_FIELDS]):
+        return f"a saved run cannot keep its field {own[0]}: make it a ClassVar, or use one of {', '.join(WORLD_FIELDS)}"
     if noun == "system":
         return _wrong_names(
             "workloads", thing.workloads, WORKLOADS, "add methods such as `read` and `write` to its client"

@@ -87,7 +87,7 @@ for _fault in (*pod_faults.FAULTS, Backup):
 
 def databases_in(module: ModuleType) -> list[type[Database]]:
     """Returns the databases that a module defines. If it defines only a client, the database gets the name of the file."""
-    found = own_classes(module, Database)
+    found = [each for each in own_classes(module, Database) if each.__name__[0] != "_"]
     if not found and (clients := own_classes(module, Client)):
         found = [database_of(clients[0], module.__name__.rpartition(".")[2])]
     return found

@@ -58,12 +58,14 @@ class Client:
         release(key, token)        or without the token
         watch(key, position)       returns [position, value] for all changes of the key after this position
         generate()                 returns a new id
-        perform(f, key, value)     instead of the methods from `add` on: gets the operations of such workloads unchanged
         leader()                   returns whether this node leads, or the name or address of the leader
 
     If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
     argument with the name `context`. If the methods have the keywords `r`, `pr`, `w`, `pw` or `ttl_seconds`, they also get
     the quorums and the lifetime that the workload has chosen.
+
+    A client may instead have one method `perform(f, key, value)` for all workloads except `register` and `set`. It gets
+    each operation as the history has it, and returns the value of its completion. The database must then list `workloads`.
 
     Plain methods run in a separate thread, `async` methods on the event loop. If a method raises an exception that
     `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,
@@ -78,7 +80,8 @@ class Client:
     port: ClassVar[int] = 0
     """The port of the database, if its `Database` does not set one."""
     timeout_seconds: ClassVar[float] = 5.0
-    """The time limit for an operation. If there is no answer by then, the outcome is unknown. 0 means no limit."""
+    """The time limit for an operation. If there is no answer by then, the outcome is unknown.
+    0 means that each method limits its own time. If one does not, the run may never end."""
     guarantees: ClassVar[Mapping[str, Any]] = {}
     """What the database guarantees to this client, as in `Database.guarantees`."""
     system: ClassVar[str] = ""
@@ -122,13 +125,15 @@ class Client:
         options = declared(cls)
         if "promises" in vars(cls):  # the second spelling
             cls.guarantees = vars(cls)["promises"]
-        if inspect.isclass(cls.definite):
-            cls.definite = (cls.definite,)
+        for name in ("definite", "indefinite"):
+            if inspect.isclass(one := getattr(cls, name)):
+                setattr(cls, name, (one,))
         check_attributes(cls, Client)
-        if not all(map(inspect.isclass, cls.definite)):
-            raise UsageError(
-                f"{cls.__name__} has definite = {cls.definite!r}, but it must list exception classes"
-            )
+        for name in ("definite", "indefinite"):
+            if not all(map(inspect.isclass, listed := getattr(cls, name))):
+                raise UsageError(
+                    f"{cls.__name__} has {name} = {listed!r}, but it must list exception classes"
+                )
         if cls.follow_leader not in SHARES or (cls.follow_leader != "none" and not has_leader(cls)):
             raise UsageError(
                 f"{cls.__name__} has follow_leader = {cls.follow_leader!r}: use {', '.join(SHARES)}, and write a method `leader`"

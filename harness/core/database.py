@@ -123,7 +123,8 @@ class Database(Declaration):
     """Whether nodes that do not lead accept connections. If this is False, a node without an open port counts as ready
     while another node leads. The client then needs a method `leader`."""
     read_every_node: ClassVar[bool] = True
-    """Whether clients read through every node, to prove that the cluster has formed and that the replicas agree."""
+    """Whether clients read through every node, to prove that the cluster has formed and that the replicas agree.
+    Otherwise convergence is not judged, and the obligation `formation` stays open."""
     survives: ClassVar[tuple[str, ...]] = ()
     """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the guarantees still hold."""
     excluded_faults: ClassVar[Mapping[str, str]] = {}
@@ -144,7 +145,10 @@ class Database(Declaration):
     """Obligations that shall not count, each with the reason. The console and the report list them."""
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        """Returns what each checker must judge (`sunder docs checkers`). By default, this follows from `guarantees`."""
+        """Returns what each checker must judge (`sunder docs checkers`). By default, this follows from `guarantees`.
+
+        Nodes, logs and availability are always judged.
+        """
         return guarantees.derive(self, workload)
 
     def problems(self) -> Iterator[str]:
@@ -191,7 +195,10 @@ class Database(Declaration):
         """Returns the names or addresses of all members, as the database reports them. They prove that a node left or joined."""
 
     async def change_members(self, cluster: Cluster, change: RingFault) -> Evidence:
-        """Makes a whole membership change, by default with the four methods above. Write it to let spare nodes join."""
+        """Makes a whole membership change, by default with the four methods above. Write it to let spare nodes join.
+
+        sunder trusts the evidence that it returns.
+        """
         return await cluster.membership.inject(change)
 
     def back_up(self, cluster: Cluster) -> Any:

@@ -55,6 +55,15 @@ SYNONYMS = {
 }
 
 
+def collect(database: Database, workload: Workload) -> dict[str, Any]:
+    """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
+    declared, test = database.guarantees_by_checker(workload), database.test
+    always = {"availability": True, **of_nodes(database, test.families)}
+    if database.read_every_node or not (test.world.simulated or database.defines("inspector")):
+        always["formation"] = True
+    return declared | {name: each for name, each in always.items() if not declared.get(name)}
+
+
 def derive(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
     if isinstance(workload, Several):

@@ -20,7 +20,8 @@ observation and a fault had the same time, a replay could change their order.
 class Inspector:
     """Asks the nodes for what clients cannot see, such as the data of each replica. A run calls the methods in this order.
 
-    Record the answers with `self.recorder.observe`, so that checkers can judge them. This class itself sees nothing.
+    Record the answers with `self.recorder.observe(name, value, key, node)`, so that checkers can judge them. Methods that
+    are `async` here must stay so. This class itself sees nothing.
     """
 
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:

@@ -45,7 +45,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         replaces=database.copies_min > 1 and not destructive,
         rejoins=database.defines("join"),
         leader=database.knows_leader(),
-        keys=tuple(test.workload.keys(test.load)) if is_sharded else (),
+        keys=tuple(test.workload.keys(test.workload_options)) if is_sharded else (),
     )
     in_parts = destructive and not test.unrestricted and database.converges
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]

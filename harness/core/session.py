@@ -11,7 +11,7 @@ from typing import Any
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core import samples
+from sunder.harness.core import guarantees, samples
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import CUSTOM_FAULTS
@@ -72,7 +72,7 @@ class Session:
 
         def connect(workload: Workload) -> Invoker:
             connection = self.cluster.open_connection(workload.name, node, str(process))
-            return workload.invoker(connection, process, options or self.test.load)
+            return workload.invoker(connection, process, options or self.test.workload_options)
 
         return (
             SeveralInvoker(self.workload, connect)
@@ -185,18 +185,19 @@ def open_session(
 
 def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support]) -> Header:
     """Returns the first line of the history. It lists the obligations, so they are fixed before the run starts."""
-    limit = test.outage_max_seconds
+    limit, guaranteed = test.outage_max_seconds, guarantees.collect(test.database, test.workload)
     header = Header(
         name=test.name,
         world=test.world.name,
         simulated=test.world.simulated,
         restarts_nodes=test.world.restarts_nodes,
         system=test.database.name,
-        has_quorums=test.database.replicas is not None,
+        # If clients prove that the cluster has formed, the final reads go through every node instead of asking a quorum.
+        has_quorums=test.database.replicas is not None and "formation" not in guaranteed,
         workload=test.workload.name,
         seed=test.seed,
         nodes=nodes,
-        guarantees=test.database.guarantees_by_checker(test.workload)
+        guarantees=guaranteed
         | ({"outages": {"seconds_max": limit}} if limit else {})
         | ({"preload": True} if test.preload_mb else {}),
         families=tuple(supports),

@@ -54,7 +54,9 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
         cluster.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
         try:
             connection = cluster.open_connection(name, node, "0")
-            await perform(connection, workload, cluster.test.load, system.guarantees_by_checker(workload))
+            await perform(
+                connection, workload, cluster.test.workload_options, system.guarantees_by_checker(workload)
+            )
             if name == "lock":
                 other = cluster.open_connection(name, node, "1")
                 await check_held_lock(connection, other)

@@ -92,7 +92,8 @@ class Test:
     """The recorded operations and faults of an earlier run, which this test repeats."""
     lean: bool = False
     """Whether to skip everything that the verdict on the clients' operations does not need."""
-    name: str = "run"
+    name: str = ""
+    """The name in the history. By default, it is made from the names of the database and the workload."""
     config: Mapping[str, Any] = field(default_factory=dict[str, Any])
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
@@ -121,7 +122,7 @@ class Test:
         return tuple(checker().name for checker in self.checkers)
 
     @property
-    def load(self) -> Options:
+    def workload_options(self) -> Options:
         """What the workload needs to know about this test."""
         replicas = self.database.replicas or self.world.nodes
         return Options(keys=self.keys, rate=self.rate, n=replicas, hold_seconds=self.hold_seconds)

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.registry import OF_EVERY_SYSTEM
 from sunder.harness.common.errors import unknown
 from sunder.harness.core import guarantees
 from sunder.harness.core.client import Node, has_leader, takes
@@ -59,9 +60,13 @@ def _of_class(test: Test) -> Iterator[str]:
     if not (database.standbys_serve or has_leader(database.client_type())):
         yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
     try:
-        database.guarantees_by_checker(test.workload)
+        declared = database.guarantees_by_checker(test.workload)
     except ValueError as problem:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
+        return
+    judges_data = any(declared[checker] for checker in declared if checker not in OF_EVERY_SYSTEM)
+    if database.read_every_node and not (judges_data or test.checkers):
+        yield f"{name} guarantees nothing about the data of {test.workload.name}: return a checker from `guarantees_by_checker`"
 
 
 def _of_faults(test: Test) -> Iterator[str]:

@@ -14,7 +14,6 @@ from sunder.harness.common.options import Help, Option, options_of, struct_of
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import of_nodes
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
@@ -154,8 +153,6 @@ class Txdb(Database, Simulated):
         guaranteed = self.settings.guaranteed_isolation
         level = self.settings.isolation if guaranteed == "same" else guaranteed
         guarantees = {
-            "availability": True,
-            **of_nodes(self, ()),
             "transactions": "snapshot-isolation" if level == "snapshot" else level,
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }

@@ -13,7 +13,7 @@ class LocalShell(Remote):
         super().__init__("this machine")
         self._process: subprocess.Popen[bytes] | None = None
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         ours, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(["bash", "--norc"], stdin=theirs, stdout=theirs)

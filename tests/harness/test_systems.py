@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import nullcontext
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
@@ -21,7 +22,7 @@ from typing import Annotated, Any, ClassVar
 
 import msgspec
 import pytest
-from building import guarantees_of, open_cluster, problems_of, program_of
+from building import guarantees_of, make_test, open_cluster, problems_of, program_of
 from scenes import scene
 from virtual_world import VirtualWorld
 
@@ -32,8 +33,10 @@ from sunder.harness.config.configuration import flags, resolve, written
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.session import open_session
 from sunder.harness.core.world import Reply
 from sunder.harness.databases import etcd, redis
+from sunder.history.journal import read_journal
 from sunder.nemeses import KILL, WIPE
 from sunder.workloads.connection import Definite, Indefinite, Siblings
 
@@ -401,6 +404,80 @@ def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> 
         write = add = remove = delete = read
 
     assert database_of(Keys).workloads == ("register", "counter")
+
+
+def obligations_of(database: type[sunder.Database], workload: str) -> set[str]:
+    session = open_session(open_cluster(database(), VirtualWorld(), workload))
+    return {*read_journal(session.journal.bytes()).header.obligations}
+
+
+def test_no_attribute_removes_an_obligation_without_a_waiver() -> None:
+    class Ordered(Shop):
+        guarantees: ClassVar = {"cas-register": "sequential, no lost writes"}
+
+    class Sharded(Ordered):
+        replicas = 3
+
+    class Lenient(Ordered):
+        def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
+            return {"sequential": True, "lost_writes": True, "logs": False}
+
+    class Silent(Ordered):
+        def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
+            return {"linearizability": False}
+
+    usual = obligations_of(Ordered, "cas-register")
+    assert {"sequential", "lost_writes", "formation", "log:n1", "node:n1"} <= usual
+    assert obligations_of(Sharded, "cas-register") == usual == obligations_of(Lenient, "cas-register")
+    assert "guarantees nothing about the data" in problems_of(Silent())[0]
+
+
+def test_the_time_limit_is_never_a_definite_failure() -> None:
+    class Slow(Dictionary):
+        definite = (OSError,)  # TimeoutError is one of them
+        timeout_seconds = 0.01
+
+        async def write(self, key: str, value: int) -> None:
+            await asyncio.sleep(60)
+
+    with pytest.raises(Indefinite, match=r"no answer in 0\.01 s"):
+        asyncio.run(DriverConnection(Slow, here).put("k", 1))
+
+
+def test_one_method_can_perform_all_operations() -> None:
+    class Generic(sunder.Client):
+        def perform(self, f: str, key: str, value: Any) -> Any:
+            return {"put": value, "cas": False, "get": 5}[f]
+
+    async def scene() -> None:
+        db = DriverConnection(Generic, here)
+        assert await db.perform("put", "k", 5) == 5
+        with pytest.raises(Definite, match="changed nothing"):
+            await db.perform("cas", "k", [1, 2])
+        with pytest.raises(UsageError, match="should return a list"):
+            await db.perform("get", "k", None)
+
+    asyncio.run(scene())
+
+
+def test_a_client_in_the_main_script_needs_its_own_file_only_for_faults_on_clients() -> None:
+    class Unprovided(sunder.RealWorld):
+        def provide(self, test: sunder.Test, folder: Path) -> Any: ...
+
+    database = database_of(type("Client", (Dictionary,), {"__module__": "__main__"}))()
+    sunder.Cluster.open(make_test(database, world=Unprovided()))
+    with pytest.raises(UsageError, match="a file of its own"):
+        sunder.Cluster.open(make_test(database, world=Unprovided(), faults=[sunder.nemeses.CLIENT]))
+
+
+def test_a_world_cannot_have_a_field_that_a_saved_run_would_lose() -> None:
+    @dataclass(frozen=True, kw_only=True)
+    class Lab(sunder.Simulator):
+        name = "lab"
+        subnet: str = "a"
+
+    with pytest.raises(UsageError, match="a saved run cannot keep its field subnet"):
+        sunder.run(make_test(sunder.databases.Dynamo(), world=Lab(subnet="b")))
 
 
 def test_workloads_with_a_guarantee_come_first() -> None:

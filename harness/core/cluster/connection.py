@@ -40,6 +40,10 @@ SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 """What Python raises if code gets data that it does not expect."""
 
 
+class _NoAnswer(Exception):
+    """The time limit of an operation is over. No exception of the client's `definite` may match this one."""
+
+
 class Unreadable(Indefinite):
     """The method of a property stumbled over what a node had answered."""
 
@@ -124,7 +128,7 @@ class DriverConnection:
             sent = with_suffix("", arguments, self._suffix)
             return modelled(f, sent, await self._ask(f, *sent))
         if hasattr(self._kind, "perform"):
-            return await self._ask("perform", f, key, value)
+            return await self._pass_on(f, key, value)
         match f:
             case "get":
                 return [*(await self._read(key)).values]
@@ -148,6 +152,21 @@ class DriverConnection:
             case _:
                 answer = await self._call(METHODS.get(f, f), *arguments)
         return value if answer is None else answer
+
+    async def _pass_on(self, f: str, key: Any, value: Any) -> Any:
+        """Calls the client's own `perform`, which answers as the history does."""
+        if self._suffix:
+            raise UsageError(
+                "`perform` cannot use new keys on nodes with old data: write a method for each operation"
+            )
+        answer = await self._ask("perform", f, key, value)
+        if answer is False:
+            raise Definite(f"`perform` {UNCHANGED}")
+        if f == "get" and not isinstance(answer, list):
+            raise UsageError(
+                f"`perform` returned {answer!r} for `get`, but should return a list with the value, or []"
+            )
+        return answer
 
     async def _drain(self, key: Any) -> list[Any]:
         """Takes all messages from the queue. If this is interrupted, the next call returns the messages that were
@@ -202,12 +221,16 @@ class DriverConnection:
             answer = await self._run(getattr(client, method), *arguments, **keywords)
         except (Definite, Indefinite):
             raise
+        except _NoAnswer:
+            self.close()
+            limit = TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s")
+            raise Indefinite(describe(limit)) from limit
         except client.definite as problem:
             if isinstance(problem, ConnectionError):
                 self.close()
                 raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from None
             raise Definite(describe(problem)) from None
-        except (TimeoutError, *client.indefinite) as problem:
+        except client.indefinite as problem:
             self.close()
             raise Indefinite(describe(problem)) from problem
         except BaseException:
@@ -341,7 +364,7 @@ class DriverConnection:
                 return await called
         except TimeoutError:
             if limit.expired():
-                raise TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s") from None
+                raise _NoAnswer from None
             raise
 
 

@@ -50,7 +50,7 @@ def final_keys(session: Session) -> list[str]:
     if test.schedule is not None and test.schedule.keys:
         return list(test.schedule.keys)
     workload = session.workload
-    usual = workload.keys(test.load)
+    usual = workload.keys(test.workload_options)
     has_transactions = workload.final_f == "txn"
     chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
     if not (has_transactions or chooses_keys):

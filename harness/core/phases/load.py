@@ -96,7 +96,7 @@ class Load:
         )
 
     def _operations(self) -> Generator:
-        test, options = self._test, self._test.load
+        test, options = self._test, self._test.workload_options
         if guarantees.needs_short_lived_keys(test.database, test.workload):
             options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
         return shaped(

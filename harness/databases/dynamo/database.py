@@ -17,7 +17,6 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.guarantees import of_nodes
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
@@ -188,7 +187,7 @@ class Dynamo(Database, Simulated):
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
         o, test, families = self.settings, self.test, set(self.test.families)
-        guaranteed: dict[str, Any] = {"availability": True, **of_nodes(self, test.families)}
+        guaranteed: dict[str, Any] = {}
         if o.mode == "siblings":
             guaranteed |= {
                 "lost_writes": "causal",

@@ -178,7 +178,7 @@ class ContainerShell(Remote):
         self._client = client
         self._container = container
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         try:
             return start_command(self._client, self._container, self._command())
         except Exception as trouble:

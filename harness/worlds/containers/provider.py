@@ -81,7 +81,7 @@ class Containers(Provider):
         self._has_faults = True
         """Whether containers of the user may still have faults."""
 
-    def _examine(self) -> dict[str, Support]:
+    def examine(self) -> dict[str, Support]:
         return examine_containers(self._image).supports
 
     async def prepare(self) -> dict[str, str]:

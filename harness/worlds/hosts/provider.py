@@ -47,7 +47,7 @@ class Hosts(Provider):
         self._made: dict[str, RunningNode] = {}
         self._tunnels: list[HostTunnel] = []
 
-    def _examine(self) -> dict[str, Support]:
+    def examine(self) -> dict[str, Support]:
         return examine_hosts(tuple(self._hosts.values())).supports
 
     async def prepare(self) -> dict[str, str]:

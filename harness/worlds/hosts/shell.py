@@ -66,7 +66,7 @@ class HostShell(Remote):
         if self._connection is not None:
             self._connection.close()
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         if self.closed:
             raise RemoteBroken(f"the shell on {self.host.called} is closed")
         mark = f"SUNDER_RUN={shlex.quote(self._run)} " if self._run else ""

@@ -45,7 +45,7 @@ class PodShell(Remote):
         self.pod = pod
         self._helpers = helpers
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         try:
             return self._helpers.enter(self.pod)
         except KubernetesProblem as problem:

@@ -66,7 +66,7 @@ class Pods(Provider):
         self._is_clean = True
         self._began = time.monotonic()
 
-    def _examine(self) -> dict[str, Support]:
+    def examine(self) -> dict[str, Support]:
         """Returns the faults that usually work. `prepare` tries them on the machines."""
         supports = {
             family: Support(family, "a privileged pod on the machine of the node") for family in FAMILIES

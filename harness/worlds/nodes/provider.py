@@ -54,8 +54,8 @@ class Provider:
     async def machine(self, node: str, program: Program) -> RunningNode:
         """Prepares the node's machine for this program. Raises NodeProblem if this fails.
 
-        Installs the agents in /opt/sunder, and copies the program's files and folders to their paths. Empties the log
-        and the data directory. May be called for several nodes at the same time.
+        Copies `program.trees` to their paths, and calls `write_files` of the node. The log and the data directory
+        must be empty. May be called for several nodes at the same time.
         """
         raise NotImplementedError
 
@@ -86,13 +86,13 @@ class Provider:
     def support(self, family: str) -> Support:
         """Returns whether these machines support a family of faults. Can also be called before the run."""
         if not self._supports:
-            self._supports = self._examine()
+            self._supports = self.examine()
         return self._supports.get(family) or Support(
             family, remedy=f"{family} does not work on these machines"
         )
 
-    def _examine(self) -> dict[str, Support]:
-        """Finds out which families of faults the machines support."""
+    def examine(self) -> dict[str, Support]:
+        """Finds out which families of faults the machines support. `diagnosis.supports` reads that from `diagnosis.script`."""
         raise NotImplementedError
 
     def release(self) -> None:

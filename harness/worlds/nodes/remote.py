@@ -89,7 +89,7 @@ class Remote:
         """Ends the shell. Processes with their own session continue."""
         self._disconnect()
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         """Starts a bash shell, and returns a socket for its input and output. May block. Raises RemoteBroken."""
         raise NotImplementedError
 
@@ -98,7 +98,7 @@ class Remote:
         return self._streams is not None
 
     async def _open(self) -> None:
-        connected = await limits.in_thread(None, self._connect)
+        connected = await limits.in_thread(None, self.connect)
         is_local = connected.family == socket.AF_UNIX
         open_streams = asyncio.open_unix_connection if is_local else asyncio.open_connection
         self._streams = await open_streams(sock=connected)

@@ -31,7 +31,7 @@ class RealWorld(World):
 
     def uses_images(self, database: Database) -> bool:
         """Whether the nodes run in the database's own images, instead of on machines that sunder prepares."""
-        return bool(database.image)
+        return False
 
     def starts_programs(self, database: Database) -> bool:
         """Whether sunder decides which program each node runs, so that it can change the program."""
@@ -49,7 +49,9 @@ class RealWorld(World):
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
 
-        clients = ClientProcesses(database.client_type(), database.client_options, test.concurrency)
+        clients = None
+        if "client" in test.families:
+            clients = ClientProcesses(database.client_type(), database.client_options, test.concurrency)
         return NodesWorld(
             test.nodes,
             programs.build,
@@ -57,7 +59,7 @@ class RealWorld(World):
             test.seed,
             families=test.families,
             begin=begin,
-            clients=clients if "client" in test.families else None,
+            clients=clients,
         )
 
     def problems(self, test: Test) -> Iterator[str]:
@@ -70,7 +72,7 @@ class RealWorld(World):
             if (folder := getattr(database, option)) and not Path(folder).is_dir():
                 yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
         if "membership" in test.families and not (
-            self.starts_programs(database) and (database.data or not database.image)
+            self.starts_programs(database) and (database.data or not self.uses_images(database))
         ):
             yield (
                 "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
@@ -82,6 +84,10 @@ class RealWorld(World):
             yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"
         if test.preload_mb > database.data_mb and self.is_disposable and database.data:
             yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` of {name}"
+
+    def missing(self, database: Database) -> Iterator[str]:
+        if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):
+            yield f"{database.name} does not say which program its nodes run in the world {self.name}: add `command` to its class"
 
     def upgrade_problem(self, database: Database, version: str) -> str:
         if not self.starts_programs(database):

@@ -47,7 +47,7 @@ class _Shell(Remote):
     def close(self) -> None:
         """Does nothing, because the machine shuts down after the run."""
 
-    def _connect(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         ours, theirs = socket.socketpair()
         with theirs:
             subprocess.Popen(
