@@ -11,11 +11,11 @@ from building import declared_by
 
 import sunder
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.commands import smoke_test
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import smoke_test
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
