@@ -22,7 +22,8 @@ def judged(body: bytes | str, **options: Any) -> tuple[str, str, str]:
     """Returns the format, the model and the verdict."""
     found = catalog.parse_history(body.encode() if isinstance(body, str) else body, **options)
     result = check_history(found)
-    return result.read.format, result.read.model, str(result.verdict)
+    assert result.reading is not None
+    return result.reading.format, result.reading.model, str(result.verdict)
 
 
 def events(*rows: tuple[int, str, str, Any]) -> str:
