@@ -13,7 +13,7 @@ import results_schema as schema
 from markdown_table import table
 
 from sunder.harness.cli.main import commands
-from sunder.harness.config.configuration import resolve, written
+from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.databases.dynamo import rare_branches
@@ -65,7 +65,7 @@ def presets() -> str:
     rows: list[tuple[str, ...]] = []
     for name, preset in PRESETS.items():
         resolved = resolve({"preset": name})
-        said = written(resolved)
+        said = encode_settings(resolved)
         general = {key: said[key] for key in preset.settings if key not in ("workload", "nemesis", "options")}
         more = ", ".join(f"{key}: {_yaml(value)}" for key, value in (general | said["options"]).items())
         faults = ", ".join(resolved.nemesis) or "none"

@@ -33,7 +33,7 @@ def test_every_regression_test_keeps_its_bug_as_a_patch() -> None:
 
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.stem)
 def test_a_patch_fits_the_code(patch: Path) -> None:
-    changed = apply.patched(bug_in(patch), apply.top())
+    changed = apply.patch_sources(bug_in(patch), apply.top())
     assert changed and all(file.startswith(apply.PACKAGES) for file in changed)
 
 
@@ -51,7 +51,7 @@ def test_a_regression_test_fails_with_its_bug(patch: Path, tmp_path: Path) -> No
         f"--junitxml={report}",
         str(patch.with_suffix(".py")),
     ]
-    with apply.copied(bug_in(patch)) as variant:
+    with apply.copy_with_bug(bug_in(patch)) as variant:
         done = subprocess.run(
             [sys.executable, "-P", "-m", "pytest", *words],
             env=variant.environment(os.environ),

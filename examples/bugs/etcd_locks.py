@@ -16,7 +16,7 @@ class Client(etcd.Client):
     def acquire(self, key):
         lease, began = self.ask("lease/grant", {"TTL": self.lease_seconds})["ID"], time.monotonic()
         try:
-            lock = self.ask("lock/lock", {"name": etcd.coded(key), "lease": lease})
+            lock = self.ask("lock/lock", {"name": etcd.encode_value(key), "lease": lease})
         except RuntimeError as problem:
             if "session is expired" in str(problem):  # the answer of fixed releases
                 return False

@@ -24,7 +24,7 @@ class Lead(sunder.Fault):
 
     async def inject(self, cluster, node):
         server = f"nats://{node.address}:{node.port}"
-        admin = await driver.connect(server, user="admin", password="sunder", error_cb=nats.ignored)
+        admin = await driver.connect(server, user="admin", password="sunder", error_cb=nats.ignore_error)
         wish = json.dumps({"placement": {"preferred": node.name}}).encode()
         while leader(node) != node.name:
             with contextlib.suppress(driver.errors.Error):

@@ -18,7 +18,7 @@ from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes import webhook
 from sunder.harness.common.decoding import decode
-from sunder.harness.common.errors import UsageError, positive_seconds, unknown
+from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import world_settings
@@ -166,7 +166,7 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
     file = decode(content, File, source)
     name = checked_name(file.name or name, source)
     if file.notify not in webhook.WHEN:
-        raise unknown(f"notify in {source}", file.notify, webhook.WHEN)
+        raise refuse_unknown(f"notify in {source}", file.notify, webhook.WHEN)
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"
@@ -179,7 +179,7 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
     known = {name for each in tested for name in _known_options(*each)} if "options" in own else set[str]()
     strange = next((name for name in own.get("options", ()) if name not in known), None)
     if strange is not None and not any(part.missing for part in parts):
-        raise unknown(f"option for the jobs of {source}", strange, known)
+        raise refuse_unknown(f"option for the jobs of {source}", strange, known)
     return Plan(
         name=name,
         parts=parts,
@@ -253,7 +253,7 @@ def _configurations(
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:
-            job = configuration.completed(configuration.read(chosen, source))
+            job = configuration.complete_settings(configuration.read(chosen, source))
             system, world = job.get("system", BUILT_IN), job.get("world", Settings().world)
             here = {k: v for k, v in own.items() if k == "options" or _concerns(k, system, world)}
             known = _known_options(system, world) if "options" in own else ()
@@ -306,7 +306,7 @@ def _expand_names(kind: str, value: object, all_of_them: str, source: str) -> li
             names = list(known)
         for name in names:
             if name not in (*known, None, "none"):
-                raise unknown(f"{kind} in {source}", name, (*known, all_of_them))
+                raise refuse_unknown(f"{kind} in {source}", name, (*known, all_of_them))
     return [{} if kind == "mutant" and name in (None, "none") else {kind: name} for name in names]
 
 

@@ -114,7 +114,7 @@ class Worker:
         """Starts a process. Raises DoesNotApply if the bug cannot be planted."""
         environment = {**os.environ, **self.variables}
         if mutant is not None:
-            variant = self._variant.enter_context(apply.copied(MUTANTS[mutant]))
+            variant = self._variant.enter_context(apply.copy_with_bug(MUTANTS[mutant]))
             environment = variant.environment(environment)
         self.mutant = mutant
         return Child("sunder.harness.campaign.worker", self.execute, environment)

@@ -12,7 +12,7 @@ from typing import NoReturn
 import click
 
 from sunder.harness.common import exits, processes, screen
-from sunder.harness.common.errors import MachineProblem, UsageError, unknown
+from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
 from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history import compiled
 from sunder.history.limits import short
@@ -69,7 +69,7 @@ class Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not args[0].startswith("-") and args[0] not in COMMANDS:
-            raise unknown("command", args[0], COMMANDS)
+            raise refuse_unknown("command", args[0], COMMANDS)
         return super().resolve_command(ctx, args)
 
 

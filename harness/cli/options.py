@@ -106,7 +106,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
         "LEVEL",
     )
     @wraps(command)
-    def collected(
+    def collect_options(
         form: str | None,
         model: str | None,
         initial: str | None,
@@ -119,7 +119,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
 
         return command(options=parse_options(form, model, initial, isolation, nil_reads, operations), **rest)
 
-    return collected
+    return collect_options
 
 
 _UNITS = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12}
@@ -151,7 +151,7 @@ def with_limits(command: Callable[..., int]) -> Callable[..., int]:
     @option("--memory", "memory limit, such as 4GB  [default: 3/4 of the free memory]", "AMOUNT")
     @option("--time", "time limit for each path, such as 60s  [default: 10m]", "DURATION")
     @wraps(command)
-    def limited(memory: str | None, time: str | None, **rest: Any) -> int:
+    def run_with_limits(memory: str | None, time: str | None, **rest: Any) -> int:
         from sunder.checkers.verdict import OverBudget
         from sunder.harness.common import exits, screen
 
@@ -165,4 +165,4 @@ def with_limits(command: Callable[..., int]) -> Callable[..., int]:
             screen.note(f"sunder: {allowed.too_little(problem)}")
             return exits.UNKNOWN
 
-    return limited
+    return run_with_limits

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
@@ -29,7 +29,7 @@ def decode(content: Mapping[str, Any], kind: type[_Struct], source: str) -> _Str
     fields = [field.encode_name for field in msgspec.structs.fields(kind)]
     for key in content:
         if key not in fields:
-            raise unknown(f"key in {source}", key, fields)
+            raise refuse_unknown(f"key in {source}", key, fields)
     try:
         return msgspec.convert(content, kind)
     except msgspec.ValidationError as problem:

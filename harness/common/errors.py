@@ -36,10 +36,10 @@ PLUGGABLE = {"workload": "workload", "nemesis": "nemesis", "checker": "checkers"
 """The kinds of things that plugins can add (harness/config/plugins.py), each with the setting that names them."""
 
 
-def unknown(kind: str, word: object, known: Iterable[str]) -> UsageError:
+def refuse_unknown(kind: str, word: object, known: Iterable[str]) -> UsageError:
     """Returns the exception for an unknown name. Its message suggests known names.
 
-    >>> print(unknown("mutant", "hint", ["hint-pop-first", "no-dots", "hint-window"]))
+    >>> print(refuse_unknown("mutant", "hint", ["hint-pop-first", "no-dots", "hint-window"]))
     unknown mutant 'hint': did you mean hint-pop-first or hint-window?
     """
     names = list(dict.fromkeys(known))

@@ -26,7 +26,7 @@ DOWNLOAD_S = 1800.0
 """The maximum time for a download by another program, such as pip or Maven."""
 
 
-def started(function: Callable[..., T], *arguments: Any) -> Future[T]:
+def start_thread(function: Callable[..., T], *arguments: Any) -> Future[T]:
     """Calls a function in a new thread, and returns a future for its result. The thread has a copy of the context."""
     done, context = Future[T](), copy_context()
     done.set_running_or_notify_cancel()  # from now on, the future cannot be cancelled
@@ -43,15 +43,15 @@ def started(function: Callable[..., T], *arguments: Any) -> Future[T]:
     return done
 
 
-def limited(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
+def call_with_limit(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
     """Calls a function in a new thread and returns its result. Raises TimeoutError if it takes longer than `limit_s`."""
-    return started(function, *arguments).result(limit_s)
+    return start_thread(function, *arguments).result(limit_s)
 
 
 async def in_thread(limit_s: float | None, function: Callable[..., T], *arguments: Any) -> T:
-    """Does the same as `limited`, without blocking the event loop. If `limit_s` is None, there is no time limit."""
+    """Does the same as `call_with_limit`, without blocking the event loop. If `limit_s` is None, there is no time limit."""
     async with asyncio.timeout(limit_s):
-        return await asyncio.wrap_future(started(function, *arguments))
+        return await asyncio.wrap_future(start_thread(function, *arguments))
 
 
 def output(

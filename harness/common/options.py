@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError, duration_seconds, unknown
+from sunder.harness.common.errors import UsageError, duration_seconds, refuse_unknown
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
@@ -149,7 +149,7 @@ def option(description: str, default: Any, *others: Any) -> Any:
     )
 
 
-def declared(cls: type) -> dict[str, Option]:
+def collect_options(cls: type) -> dict[str, Option]:
     """Returns the options that a class declares with `option`, and replaces each attribute by its default."""
     found = {
         name: msgspec.structs.replace(each, name=name, field=name)
@@ -173,7 +173,7 @@ def read(
     for name, value in written.items():
         option = options.get(key := name.replace("-", "_"))
         if option is None:
-            raise unknown(kind, name, options)
+            raise refuse_unknown(kind, name, options)
         if value is not None:
             try:
                 found[key] = option.read(value)

@@ -88,15 +88,15 @@ def prose(text: str, stream: TextIO | None = None) -> None:
     target = stream or sys.stdout
     columns = shutil.get_terminal_size().columns
     if target.isatty() and columns >= COLUMNS_MIN:
-        lines(folded(text, columns), target)
+        lines(wrap_text(text, columns), target)
     else:
         _print([text], target)
 
 
-def folded(text: str, columns: int) -> str:
+def wrap_text(text: str, columns: int) -> str:
     """Wraps the text. If it has columns (separated by two or more spaces), continuation lines are indented to the last column.
 
-    >>> print(folded("INVALID  a put is lost: no node has it", 24))
+    >>> print(wrap_text("INVALID  a put is lost: no node has it", 24))
     INVALID  a put is lost:
              no node has it
     """

@@ -35,7 +35,7 @@ class Deviation(msgspec.Struct, frozen=True):
         """Returns the clock's error at the time `now_ns`."""
         return self.steady_ns(now_ns) + (self.step_ns if self.strobe_is_on(now_ns) else 0)
 
-    def skewed(self, offset_ns: int, now_ns: int) -> Deviation:
+    def jump_to(self, offset_ns: int, now_ns: int) -> Deviation:
         """Makes the clock jump to this offset. A drift or strobe that is already active continues."""
         return msgspec.structs.replace(self, offset_ns=offset_ns, anchor_ns=now_ns)
 

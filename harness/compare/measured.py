@@ -59,7 +59,7 @@ def newest(settings: Settings) -> run_folder.SavedRun | None:
     Leaves out damaged runs, runs that the user interrupted, and runs with another version of the user's client.
     """
     client = f"{DATABASES[settings.system].__module__.rpartition('.')[2]}.py"
-    version = plugins.described().get(client)
+    version = plugins.hash_plugins().get(client)
     folders = sorted(Path(settings.runs).glob(f"{settings.title}/*/{run_files.RESULTS}"), reverse=True)
     for file in folders:
         try:
@@ -68,7 +68,7 @@ def newest(settings: Settings) -> run_folder.SavedRun | None:
             continue
         about = saved.environment
         is_current = not about.get("interrupted") and about.get("plugins", {}).get(client) == version
-        asked = msgspec.structs.replace(configuration.screened(settings), runs=saved.settings.runs)
+        asked = msgspec.structs.replace(configuration.screen_settings(settings), runs=saved.settings.runs)
         if saved.settings == asked and is_current:
             return saved
     return None

@@ -6,7 +6,7 @@ import msgspec
 import yaml
 
 from sunder.harness.common import yaml_text
-from sunder.harness.common.errors import unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
@@ -78,7 +78,7 @@ def select_designs(names: tuple[str, ...]) -> tuple[Design, ...]:
     for name in names:
         known = [d for d in DESIGNS if name in (d.name, d.name.partition("-")[0], d.system)]
         if not known and name not in DATABASES:
-            raise unknown("database", name, (*DATABASES, *(design.name for design in DESIGNS)))
+            raise refuse_unknown("database", name, (*DATABASES, *(design.name for design in DESIGNS)))
         found += known or [Design(name=name, title=name, system=name)]
     return tuple({design.name: design for design in found}.values())
 

@@ -23,7 +23,9 @@ def label(test: Test) -> Test:
     """Adds a name and the settings to a test. Its history keeps them, so that any run can be repeated from its files."""
     settings = make_settings(test)
     return replace(
-        test, name=test.name or settings.title, config=configuration.recorded(settings, test.database.drawn)
+        test,
+        name=test.name or settings.title,
+        config=configuration.record_settings(settings, test.database.drawn),
     )
 
 

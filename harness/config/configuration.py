@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.presets import PRESETS
@@ -53,7 +53,7 @@ REGISTRIES: dict[str, Mapping[str, Any]] = {
 def must_exist(kind: str, name: str) -> None:
     """Raises UsageError if nothing of this kind has the name."""
     if name not in REGISTRIES[kind]:
-        raise unknown(kind, name, REGISTRIES[kind])
+        raise refuse_unknown(kind, name, REGISTRIES[kind])
 
 
 # Reading
@@ -87,11 +87,11 @@ def settings_of(values: Mapping[str, Any]) -> Settings:
     return msgspec.structs.replace(settings, options=tuple(sorted(own.items())))
 
 
-def saved(written: Mapping[str, Any], *, source: str) -> Settings:
+def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    return screened(settings_of(read(written, source)))
+    return screen_settings(settings_of(read(written, source)))
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
@@ -102,11 +102,11 @@ def variables(environment: Mapping[str, str]) -> dict[str, str]:
         if variable in known:
             found[known[variable]] = value
         elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
-            raise unknown("variable", variable, known)
+            raise refuse_unknown("variable", variable, known)
     return found
 
 
-def merged(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
+def merge_settings(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[str, Any]:
     """Merges settings from two sources. `above` has priority.
 
     The options of the system are merged one by one.
@@ -127,17 +127,17 @@ def resolve(
     Flags have priority, followed by the environment, the file, the preset and the defaults. If a mutant is given
     without a preset, workload or nemesis, uses the preset that exposes this mutant.
     """
-    given = merged(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
+    given = merge_settings(read(variables(environment or {}), ENVIRONMENT), read(flags or {}))
     rest = {k: v for k, v in (file or {}).items() if k == "options" or k.replace("-", "_") not in given}
-    chosen = merged(read(rest, file_name), given)
-    settings = settings_of(completed(chosen))
+    chosen = merge_settings(read(rest, file_name), given)
+    settings = settings_of(complete_settings(chosen))
     if held := only_by_user(settings, given):
         raise must_repeat(file_name, {key: BY_KEY[key].text(value) for key, value in held.items()})
     validate(settings)
     return settings
 
 
-def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
+def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
     """Adds the defaults, and settings that follow from the chosen ones. For example, a workload may need a certain
     system.
 
@@ -154,7 +154,7 @@ def completed(chosen: Mapping[str, Any]) -> dict[str, Any]:
     if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
         chosen.setdefault("world", "kubernetes")
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
-    return merged(usual, chosen)
+    return merge_settings(usual, chosen)
 
 
 def defaults(preset: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
@@ -204,7 +204,7 @@ def only_by_user(s: Settings, given: Mapping[str, Any] = MappingProxyType({})) -
     return {key: value for key, value in found.items() if value and (key == "options" or key not in given)}
 
 
-def screened(settings: Settings) -> Settings:
+def screen_settings(settings: Settings) -> Settings:
     """Moves the settings that only the user may choose into `withheld`, because a stranger may have written the file.
 
     Of these settings, drops those that do not change what is tested.
@@ -327,8 +327,8 @@ def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
     return {name: known[name].form.write(v) if name in known else v for name, v in sorted(values.items())}
 
 
-def written(s: Settings) -> dict[str, Any]:
-    """Returns the settings in the format of a settings file. `resolve(file=...)` and `saved` read this format."""
+def encode_settings(s: Settings) -> dict[str, Any]:
+    """Returns the settings in the format of a settings file. `resolve(file=...)` and `read_saved_settings` read this format."""
     content = {o.key: o.form.write(v) for o in OPTIONS if (v := getattr(s, o.field)) is not None}
     return {**content, "options": written_options(s)}
 
@@ -363,7 +363,7 @@ def own_settings(s: Settings) -> dict[str, str]:
 
     They name a path, a host or code, so sunder never takes them from a file.
     """
-    return dict(screened(s).withheld)
+    return dict(screen_settings(s).withheld)
 
 
 def own_flags(own: Mapping[str, str]) -> list[str]:
@@ -382,12 +382,12 @@ UNRECORDED = {"checkers"} | {o.key for o in OPTIONS if not o.by_file}
 """Settings that histories leave out, mostly because they depend on the machine."""
 
 
-def recorded(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:
+def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the settings to record in the headers of histories and schedules, in the format of a settings file.
 
     `drawn` has the options whose values the seed has chosen.
     """
     known = options_of_system(s.system) or {}
-    content = {key: value for key, value in written(s).items() if key not in UNRECORDED}
+    content = {key: value for key, value in encode_settings(s).items() if key not in UNRECORDED}
     own = {name: v for name, v in content["options"].items() if name in known and known[name].by_file}
     return {**content, "options": dict(sorted({**own, **drawn}.items()))}

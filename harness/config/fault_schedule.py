@@ -11,7 +11,7 @@ import yaml
 
 from sunder.harness.common import yaml_text
 from sunder.harness.common.draws import Draws
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Form, Option
 from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
 from sunder.harness.core.fault import CUSTOM_FAULTS
@@ -72,7 +72,7 @@ class FaultScript:
         self.families = families(self.entries)
 
     def plan(self, nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
-        return planned(self.entries, nodes, draw)
+        return plan_faults(self.entries, nodes, draw)
 
     def check(self, test: Test) -> None:
         """Raises UsageError if the faults do not fit the test, for example because they name unknown nodes."""
@@ -99,7 +99,7 @@ def _find_misfit(fault: Action, test: Test) -> str:
     database = test.database
     for name in nodes_in(fault):
         if (key := key_of(name)) and key not in (keys := test.workload.keys(test.workload_options)):
-            return f"{unknown('key', key, keys)}; the workload {test.workload.name} uses these"
+            return f"{refuse_unknown('key', key, keys)}; the workload {test.workload.name} uses these"
         if (name == LEADER or group_of(name)) and not database.knows_leader():
             return f"{database.name} does not say which node leads: name a node, or add a method `leader` to its client"
     if isinstance(fault, Restart) and fault.upgraded:
@@ -158,12 +158,12 @@ def _entry(node: yaml.Node, loader: Any) -> Entry:
     content = cast("dict[str, Any]", written)
     fault = content.pop("fault")
     if fault not in (every := [*(tag for tag in FAULTS if tag != "custom"), *SERIES, *CUSTOM_FAULTS]):
-        raise _wrong(line, unknown("fault", fault, every))
+        raise _wrong(line, refuse_unknown("fault", fault, every))
     known = _fields(fault)
     values: dict[str, Any] = {}
     for name, value in content.items():
         if name not in known:
-            raise _wrong(line, unknown(f"field of {fault}", name, known))
+            raise _wrong(line, refuse_unknown(f"field of {fault}", name, known))
         try:
             values[name] = known[name].read(value)
         except ValueError as problem:
@@ -212,7 +212,7 @@ class _Targets:
         self.mixed = shuffle_items(nodes, draw, "faults-file", number)
         self.entry = entry
 
-    def named(self, value: tuple[str, ...]) -> tuple[str, ...]:
+    def resolve_nodes(self, value: tuple[str, ...]) -> tuple[str, ...]:
         """Turns a symbol, such as `minority`, into names of nodes. Raises UsageError if that is not possible."""
         count = len(self.nodes)
         match value:
@@ -234,13 +234,13 @@ class _Targets:
         """Raises UsageError if a node is unknown."""
         for name in names:
             if name not in self.nodes and not is_late(name):
-                raise self.entry.wrong(f"{unknown('node', name, self.nodes)}; or write {SYMBOLS}")
+                raise self.entry.wrong(f"{refuse_unknown('node', name, self.nodes)}; or write {SYMBOLS}")
 
     def _some(self, count: int) -> tuple[str, ...]:
         return tuple(sorted(self.mixed[:count]))
 
 
-def planned(entries: list[Entry], nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
+def plan_faults(entries: list[Entry], nodes: tuple[str, ...], draw: Draw) -> list[TimedFault]:
     """Returns the faults of a schedule for these nodes, in order of time. Raises UsageError if they are impossible.
 
     Random targets are chosen here.
@@ -285,13 +285,13 @@ def _without_early_heals(events: list[TimedFault]) -> list[TimedFault]:
 def _faults(entry: Entry, targets: _Targets) -> list[TimedFault]:
     values = dict(entry.values)
     if entry.fault == "partition" and "blocked" not in values:
-        values["blocked"] = _blocked(values, targets)
+        values["blocked"] = _find_blocked_links(values, targets)
     elif "links" in words(entry.fault) and "links" not in values and "nodes" in values:
-        links = partition.both_ways(targets.named(values["nodes"]), targets.nodes)
+        links = partition.both_ways(targets.resolve_nodes(values["nodes"]), targets.nodes)
         values["links"] = tuple(sorted(link for link in links if link[0] != link[1]))
     fields = {word.field: _value(word, values, entry) for word in words(entry.fault).values()}
     if "nodes" in fields:
-        fields["nodes"] = targets.named(fields["nodes"])
+        fields["nodes"] = targets.resolve_nodes(fields["nodes"])
     if entry.fault in SERIES:
         return rolling_restart(**fields, upgraded=entry.fault == "rolling-upgrade")
     fault = FAULTS[entry.fault](**fields)
@@ -307,10 +307,10 @@ def _value(word: Option, values: dict[str, Any], entry: Entry) -> Any:
     return values.get(word.name, word.default)
 
 
-def _blocked(values: dict[str, Any], targets: _Targets) -> tuple[Link, ...]:
+def _find_blocked_links(values: dict[str, Any], targets: _Targets) -> tuple[Link, ...]:
     """Returns the links that a partition cuts. The partition is given as groups of nodes or as a shape."""
     if groups := values.get("between"):
-        sides = [targets.named(group) for group in groups]
+        sides = [targets.resolve_nodes(group) for group in groups]
         for node in targets.nodes:
             if sum(node in side for side in sides) > 1:
                 raise targets.entry.wrong(
@@ -323,10 +323,10 @@ def _blocked(values: dict[str, Any], targets: _Targets) -> tuple[Link, ...]:
     shape = values.get("shape")
     if shape not in partition.SHAPES:
         missing = "partition needs a shape, or `between` (groups), or `blocked` (links)"
-        raise targets.entry.wrong(unknown("shape", shape, partition.SHAPES) if shape else missing)
+        raise targets.entry.wrong(refuse_unknown("shape", shape, partition.SHAPES) if shape else missing)
     if "nodes" not in values:
         return partition.block_links(shape, targets.mixed)
-    return partition.block_links(shape, targets.nodes, targets.named(values["nodes"]))
+    return partition.block_links(shape, targets.nodes, targets.resolve_nodes(values["nodes"]))
 
 
 def families(entries: list[Entry]) -> tuple[str, ...]:
@@ -340,7 +340,7 @@ def families(entries: list[Entry]) -> tuple[str, ...]:
 # Converting faults to entries
 
 
-def written(planned: list[TimedFault]) -> str:
+def format_faults(planned: list[TimedFault]) -> str:
     """Returns planned faults as a YAML schedule. `parse` and `planned` turn it back into the same faults."""
     if not planned:
         return "[]\n"

@@ -23,7 +23,7 @@ def _listen() -> None:
 
 
 @contextmanager
-def watched(files: set[Path]) -> Generator[None]:
+def watch_opens(files: set[Path]) -> Generator[None]:
     """Adds each file that this thread opens inside the `with` block to `files`."""
     _listen()
     _watching.files = files
@@ -33,7 +33,7 @@ def watched(files: set[Path]) -> Generator[None]:
         vars(_watching).pop("files", None)
 
 
-def named(files: Iterable[Path], plugins: Iterable[Path]) -> dict[Path, str]:
+def name_files(files: Iterable[Path], plugins: Iterable[Path]) -> dict[Path, str]:
     """Returns the files in the folder of a plugin or in the current folder, each with its name inside this folder."""
     folders = [*(plugin.absolute().parent for plugin in plugins), Path.cwd()]
     found = ((file, next((f for f in folders if file.is_relative_to(f)), None)) for file in sorted(files))

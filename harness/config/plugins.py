@@ -23,7 +23,7 @@ from typing import Any, cast
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import modelled, own_files
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import make_test
@@ -152,7 +152,7 @@ def _problem(noun: str, thing: Any) -> str:
     if not all(map(NAME.fullmatch, str(thing.name).split(",") if kind is Several else [str(thing.name)])):
         return f"its name is {thing.name!r}: use lower-case letters, digits, - and _"
     if noun == "workload" and thing.final_f not in thing.operations:
-        return str(unknown("final_f", thing.final_f, thing.operations))
+        return str(refuse_unknown("final_f", thing.final_f, thing.operations))
     if noun == "workload":
         return _wrong_names("checkers", thing.checkers, CHECKERS, "list the checkers that judge it")
     if noun == "world" and (own := [each.name for each in fields(thing) if each.name not in WORLD_FIELDS]):
@@ -165,7 +165,9 @@ def _problem(noun: str, thing: Any) -> str:
 
 
 def _wrong_names(field: str, names: Collection[str], possible: Collection[str], remedy: str) -> str:
-    wrong = (str(unknown(f"name in {field}", name, possible)) for name in names if name not in possible)
+    wrong = (
+        str(refuse_unknown(f"name in {field}", name, possible)) for name in names if name not in possible
+    )
     return next(wrong, "") if names else f"it has no {field}: {remedy}"
 
 
@@ -196,7 +198,7 @@ def load(name: str) -> ModuleType:
         entry = name
     add(module)
     # Use absolute paths, since worker processes may run in other directories.
-    known = dict.fromkeys(entry if each == name else each for each in _named())
+    known = dict.fromkeys(entry if each == name else each for each in _list_plugins())
     os.environ[VARIABLE] = os.pathsep.join(known | {entry: None})
     return module
 
@@ -226,7 +228,7 @@ def _from_file(path: Path) -> ModuleType:
         )
     if path.stem in sys.modules:
         return sys.modules[path.stem]
-    with own_files.watched(_READ.setdefault(path, set())):
+    with own_files.watch_opens(_READ.setdefault(path, set())):
         return importlib.import_module(path.stem)
 
 
@@ -245,7 +247,7 @@ def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
         ) from problem
 
 
-def _named() -> list[str]:
+def _list_plugins() -> list[str]:
     return [name for name in os.environ.get(VARIABLE, "").split(os.pathsep) if name]
 
 
@@ -253,7 +255,7 @@ def load_all() -> None:
     """Loads the installed plugins and those in SUNDER_PLUGINS. Raises UsageError if one cannot be loaded."""
     for point in entry_points(group=ENTRY_POINTS):
         add(_run(point.value, lambda point=point: importlib.import_module(point.module)))
-    for name in _named():
+    for name in _list_plugins():
         load(name)
 
 
@@ -263,7 +265,7 @@ def words(system: str = "") -> list[str]:
     The flag is `--plugin`, or `--client` for a file that describes only `system`. `--client` also chooses this system.
     """
     here = Path.cwd()
-    flags = {path: "--client" if _describes(path, system) else "--plugin" for path in _named()}
+    flags = {path: "--client" if _describes(path, system) else "--plugin" for path in _list_plugins()}
     return [word for path, flag in flags.items() for word in (flag, _short(path, here))]
 
 
@@ -278,7 +280,7 @@ def files() -> dict[Path, set[str]]:
     Maps each file to the names of the modules that it imports.
     """
     found: dict[Path, set[str]] = {}
-    waiting = [Path(name) for name in _named() if name.endswith(".py")]
+    waiting = [Path(name) for name in _list_plugins() if name.endswith(".py")]
     while waiting:
         file = waiting.pop()
         if file not in found:
@@ -294,8 +296,8 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     These are the plugins, the compose file, and the small files that the client copies to the nodes. The client's other
     files are left out, because they may contain passwords.
     """
-    own = [Path(name) for name in _named() if name.endswith(".py")]
-    found = {name: path.read_bytes() for path, name in own_files.named(files(), own).items()}
+    own = [Path(name) for name in _list_plugins() if name.endswith(".py")]
+    found = {name: path.read_bytes() for path, name in own_files.name_files(files(), own).items()}
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
     opened, sent = {file for plugin in own for file in _READ.get(plugin, ())}, set[bytes]()
@@ -304,7 +306,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
             read, sent = watch_nodes(make_test(settings))
             opened |= read
     missing: list[str] = []
-    for path, name in own_files.named(opened, own).items():
+    for path, name in own_files.name_files(opened, own).items():
         if name in found or path.suffix == ".pyc" or "site-packages" in path.parts:
             continue
         content = path.read_bytes() if path.stat().st_size <= COPY_BYTES_MAX else None
@@ -326,7 +328,7 @@ def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
             Programs(Cluster(test), test.world, test.database),
             dict.fromkeys(test.nodes, "127.0.0.1"),
         )
-        with own_files.watched(opened):
+        with own_files.watch_opens(opened):
             sent = {
                 content for node in addresses for content in programs.build(node, addresses).files.values()
             }
@@ -359,7 +361,7 @@ def _imports(file: Path) -> set[str]:
 
 def missing(recorded: Iterable[str]) -> list[str]:
     """Returns the names of a saved run's plugins that are not loaded."""
-    loaded = {Path(name).name for name in _named()}
+    loaded = {Path(name).name for name in _list_plugins()}
     return sorted({Path(name).name for name in recorded} - loaded)
 
 
@@ -368,9 +370,9 @@ def _short(name: str, here: Path) -> str:
     return str(path.relative_to(here)) if path.is_absolute() and path.is_relative_to(here) else name
 
 
-def described() -> dict[str, str]:
+def hash_plugins() -> dict[str, str]:
     """Returns the SHA-256 hash of each plugin's file. For modules, the hash is empty text."""
     return {
         Path(name).name: hashlib.sha256(Path(name).read_bytes()).hexdigest() if name.endswith(".py") else ""
-        for name in _named()
+        for name in _list_plugins()
     }

@@ -154,7 +154,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()
-    """Settings that a file contained, although only the user may choose them (`configuration.saved`). They have no effect.
+    """Settings that a file contained, although only the user may choose them (`configuration.read_saved_settings`). They have no effect.
     Each has its key and its value as text.
     """
 

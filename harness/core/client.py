@@ -12,7 +12,7 @@ from typing import Any, ClassVar, NamedTuple, Self, cast
 from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.options import Option, declared, option
+from sunder.harness.common.options import Option, collect_options, option
 from sunder.harness.core.transport import Transport
 
 METHODS = {"get": "read", "put": "write"}
@@ -122,7 +122,7 @@ class Client:
                     cast("Sequence[Any]", given) if given and isinstance(given, tuple | list) else (given,)
                 )
                 setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
-        options = declared(cls)
+        options = collect_options(cls)
         if "promises" in vars(cls):  # the second spelling
             cls.guarantees = vars(cls)["promises"]
         for name in ("definite", "indefinite"):

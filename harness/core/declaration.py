@@ -79,7 +79,7 @@ class Declaration:
     _unbound: Declaration | None = None
 
     def __init_subclass__(cls) -> None:
-        cls._options = {**cls._options, **options.declared(cls)}
+        cls._options = {**cls._options, **options.collect_options(cls)}
         if Declaration in cls.__bases__:
             cls._base = cls
             return

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.options import Option, declared
+from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.client import Node
 from sunder.harness.core.world import World
 from sunder.nemeses import custom
@@ -42,7 +42,7 @@ class Fault:
     """The attributes that are declared with `sunder.option`. The seed chooses one of their values for each fault."""
 
     def __init_subclass__(cls) -> None:
-        cls.options = {**cls.options, **declared(cls)}
+        cls.options = {**cls.options, **collect_options(cls)}
         if "name" not in vars(cls):
             cls.name = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "-", cls.__name__).lower()
 

@@ -74,7 +74,8 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
             | {"availability": True}
         )
     found: dict[str, Any] = {
-        "availability": database.client_type().load is None or {"operations": _needed(workload)},
+        "availability": database.client_type().load is None
+        or {"operations": _list_needed_operations(workload)},
         "formation": True,
         **of_nodes(database, database.test.families),
     }
@@ -95,7 +96,7 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     return found
 
 
-def _needed(workload: Workload) -> list[str]:
+def _list_needed_operations(workload: Workload) -> list[str]:
     """Returns the operations that a client's own `load` must choose. The final reads make up for the others."""
     optional = ("delete", "assign", "dequeue", "drain", workload.final_f)
     return [f for f in workload.operations if f not in optional]

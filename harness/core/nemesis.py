@@ -189,7 +189,7 @@ class Nemesis:
         elif evidence.verified:
             self.standing.pop(fault.family, None)
         else:
-            self._unfinished.repeat_later(EndCustom(_unhealed(evidence), fault.family))
+            self._unfinished.repeat_later(EndCustom(_find_unhealed_nodes(evidence), fault.family))
         if isinstance(fault, Custom):  # a repeated heal must not end the new fault
             self._unfinished.forget(faults.undo(fault))
 
@@ -202,7 +202,9 @@ class Nemesis:
             done, repeated = await self._inject(heal), False
             while isinstance(heal, EndCustom) and not done.value.verified:
                 # Retry only on live nodes, because a node that is still dead now does not come back.
-                alive = tuple(node for node in _unhealed(done.value) if done.value.after.get(node) != DEAD)
+                alive = tuple(
+                    node for node in _find_unhealed_nodes(done.value) if done.value.after.get(node) != DEAD
+                )
                 if not alive or (repeated and self._world.now_ns() > deadline_ns):
                     break
                 repeated = True
@@ -257,6 +259,6 @@ class Nemesis:
         self._looked_ns = self._world.now_ns()
 
 
-def _unhealed(evidence: Evidence) -> tuple[str, ...]:
+def _find_unhealed_nodes(evidence: Evidence) -> tuple[str, ...]:
     """Returns the nodes on which a fault of the user's own code is still active after its heal."""
     return tuple(cast("list[str]", evidence.after.get(UNHEALED, [])))

@@ -100,7 +100,7 @@ class Budget:
 
         Otherwise, counts the fault and returns empty text.
         """
-        spent = self.spent | set(_destroyed(fault))
+        spent = self.spent | set(_find_destroyed_nodes(fault))
         if self._limit is not None and len(spent) > max(self._limit, len(self.spent)):
             return (
                 f"too many nodes could lose acknowledged writes before all replicas agree again ({', '.join(sorted(spent))}; "
@@ -117,7 +117,7 @@ class Budget:
         self.rotten.clear()
 
 
-def _destroyed(fault: Action) -> tuple[str, ...]:
+def _find_destroyed_nodes(fault: Action) -> tuple[str, ...]:
     """Returns the nodes on which the fault may destroy acknowledged writes."""
     if isinstance(fault, Replace):  # a node that replaces itself gets its data from the other members
         return (fault.dead,) if fault.dead != fault.node else ()

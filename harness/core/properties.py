@@ -53,7 +53,7 @@ def always(method: Callable[..., Any] | None = None, *, grows: bool = False) -> 
     if a fact ever changes, or if two nodes return different values for the same key. Good keys are terms, revisions or
     positions in a log. With `grows=True`, the method returns a number that must never become smaller on a node.
     """
-    return _marked("grows" if grows else "always", method)
+    return _mark_method("grows" if grows else "always", method)
 
 
 def sometimes(method: Callable[..., Any]) -> Any:
@@ -61,10 +61,10 @@ def sometimes(method: Callable[..., Any]) -> Any:
 
     The reports of runs and nights list what never happened, because such cases were not tested.
     """
-    return _marked("sometimes", method)
+    return _mark_method("sometimes", method)
 
 
-def _marked(kind: str, method: Any) -> Any:
+def _mark_method(kind: str, method: Any) -> Any:
     def mark(method: Any) -> Any:
         said = inspect.getdoc(method) or method.__name__.replace("_", " ")
         setattr(method, MARK, Property(kind, said.partition("\n")[0].rstrip(".")))

@@ -64,14 +64,14 @@ class Targets:
                     aims.append(target)
             else:
                 known = self.single[LEADER if group_of(target) else target]()
-                nodes |= self._chosen(target, known, nodes_in(fault))
+                nodes |= self._choose_nodes(target, known, nodes_in(fault))
                 aims.append(target if known else f"{target}, {UNAIMED}")
         found = resolve_targets(fault, nodes)
         if isinstance(fault, Disruption) and isinstance(found, Disruption):
             self._heals.setdefault(undo(fault), []).append(undo(found))
         return found, ", ".join(aims)
 
-    def _chosen(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
+    def _choose_nodes(self, target: str, known: str, named: Collection[str]) -> dict[str, tuple[str, ...]]:
         """Maps a target, such as the leader, to the nodes that it means now.
 
         `known` is the current leader or the last node that answered, depending on the target. It is "" if this node is

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from sunder.checkers.health.faults import BACKUP
 from sunder.checkers.registry import OF_EVERY_SYSTEM
-from sunder.harness.common.errors import unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core import guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
@@ -54,9 +54,11 @@ def _of_class(test: Test) -> Iterator[str]:
         ("fault", database.survives, DAMAGES),
         ("fault", [each.fault for each in database.expected_exits], FAMILY),
     ):
-        yield from (f"{name} names an {unknown(kind, each, known)}" for each in names if each not in known)
+        yield from (
+            f"{name} names an {refuse_unknown(kind, each, known)}" for each in names if each not in known
+        )
     if database.start_order not in START_ORDERS:
-        yield f"{name} has an {unknown('start_order', database.start_order, START_ORDERS)}"
+        yield f"{name} has an {refuse_unknown('start_order', database.start_order, START_ORDERS)}"
     if not (database.standbys_serve or has_leader(database.client_type())):
         yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
     try:

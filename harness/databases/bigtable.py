@@ -67,7 +67,7 @@ class Client(sunder.Client):
         if old is None:
             change = {"false_mutations": replacing(new)}
         else:
-            same = {"start_value_closed": coded(old), "end_value_closed": coded(old)}
+            same = {"start_value_closed": encode_value(old), "end_value_closed": encode_value(old)}
             change = {"predicate_filter": {"value_range_filter": same}, "true_mutations": replacing(new)}
         answer = self.ask("check_and_mutate_row", row_key=key.encode(), **change)
         return answer.predicate_matched == (old is not None)
@@ -82,7 +82,7 @@ class Client(sunder.Client):
         return getattr(self.db, method)(request=request, retry=None, timeout=self.timeout_seconds)
 
 
-def coded(value):
+def encode_value(value):
     return json.dumps(value).encode()
 
 
@@ -90,5 +90,10 @@ def replacing(value):
     """Returns the changes that replace a row. They also delete its old versions, so that clocks do not decide which
     version is the latest.
     """
-    cell = {"family_name": "f", "column_qualifier": b"v", "timestamp_micros": -1, "value": coded(value)}
+    cell = {
+        "family_name": "f",
+        "column_qualifier": b"v",
+        "timestamp_micros": -1,
+        "value": encode_value(value),
+    }
     return [{"delete_from_row": {}}, {"set_cell": cell}]

@@ -101,25 +101,25 @@ class Client(sunder.Client):
         self.http.connect()
 
     def read(self, key):
-        return self.found(key)[0]
+        return self.fetch_entry(key)[0]
 
     def write(self, key, value):
-        self.ask("kv/put", {"key": coded(key), "value": coded(value)})
+        self.ask("kv/put", {"key": encode_value(key), "value": encode_value(value)})
 
     def delete(self, key):
-        self.ask("kv/deleterange", {"key": coded(key)})
+        self.ask("kv/deleterange", {"key": encode_value(key)})
 
     def cas(self, key, old, new):
-        value, revision = self.found(key)
-        unchanged = {"key": coded(key), "target": "MOD", "result": "EQUAL", "mod_revision": revision}
-        put = {"request_put": {"key": coded(key), "value": coded(new)}}
+        value, revision = self.fetch_entry(key)
+        unchanged = {"key": encode_value(key), "target": "MOD", "result": "EQUAL", "mod_revision": revision}
+        put = {"request_put": {"key": encode_value(key), "value": encode_value(new)}}
         return value == old and "succeeded" in self.ask("kv/txn", {"compare": [unchanged], "success": [put]})
 
     def watch(self, key, position):
-        latest, changes = int(self.found(key)[1]), []
+        latest, changes = int(self.fetch_entry(key)[1]), []
         if latest <= position:
             return changes
-        asked = {"create_request": {"key": coded(key), "start_revision": position + 1}}
+        asked = {"create_request": {"key": encode_value(key), "start_revision": position + 1}}
         self.http.request("POST", "/v3/watch", json.dumps(asked))
         stream = self.http.getresponse()
         while not changes or changes[-1][0] < latest:
@@ -133,9 +133,9 @@ class Client(sunder.Client):
         self.http.close()
         return changes
 
-    def found(self, key):
+    def fetch_entry(self, key):
         """Returns the value and its revision, which is 0 if there is no value."""
-        asked = {"key": coded(key), "serializable": self.reads == "local"}
+        asked = {"key": encode_value(key), "serializable": self.reads == "local"}
         for found in self.ask("kv/range", asked).get("kvs", ()):
             return json.loads(b64decode(found["value"])), found["mod_revision"]
         return None, "0"
@@ -143,7 +143,7 @@ class Client(sunder.Client):
     def acquire(self, key):
         lease = self.ask("lease/grant", {"TTL": self.lease_seconds})["ID"]
         self.lease = Renewal(self, lease)
-        return int(self.ask("lock/lock", {"name": coded(key), "lease": lease})["header"]["revision"])
+        return int(self.ask("lock/lock", {"name": encode_value(key), "lease": lease})["header"]["revision"])
 
     def release(self, key, token):
         self.lease.close()
@@ -184,5 +184,5 @@ class Renewal:
         self.ended.set()
 
 
-def coded(value):
+def encode_value(value):
     return b64encode(json.dumps(value).encode()).decode()

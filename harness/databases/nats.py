@@ -80,14 +80,16 @@ def node_of(server):
 async def operate(cluster, subject, request=None):
     """Sends a request with the rights of an operator, and returns the answer."""
     node = cluster.members[0]
-    client = await nats.connect(f"nats://{node.address}:{node.port}", **OPERATOR, **ONCE, error_cb=ignored)
+    client = await nats.connect(
+        f"nats://{node.address}:{node.port}", **OPERATOR, **ONCE, error_cb=ignore_error
+    )
     try:
         return json.loads((await client.request(subject, json.dumps(request or {}).encode(), 5)).data)
     finally:
         await client.close()
 
 
-async def ignored(_problem):
+async def ignore_error(_problem):
     """Ignores errors that the driver reports. By default, the driver would print them, although its methods also raise
     them.
     """
@@ -98,7 +100,7 @@ class Client(sunder.Client):
 
     async def open(self, node):
         address = f"nats://{node.address}:{node.port}"
-        self.server = await nats.connect(address, **ONCE, error_cb=ignored)
+        self.server = await nats.connect(address, **ONCE, error_cb=ignore_error)
         self.stream = self.server.jetstream(timeout=self.timeout_seconds)
 
     async def close(self):
@@ -108,7 +110,7 @@ class Client(sunder.Client):
         return node_of((await self.stream.stream_info("KV_sunder")).cluster.leader or "")
 
     async def read(self, key):
-        return (await self.found(key))[0]
+        return (await self.fetch_entry(key))[0]
 
     async def write(self, key, value):
         await (await self.values()).put(key, str(value).encode())
@@ -117,7 +119,7 @@ class Client(sunder.Client):
         await (await self.values()).delete(key)
 
     async def cas(self, key, old, new):
-        value, revision = await self.found(key)
+        value, revision = await self.fetch_entry(key)
         if value != (None if old is None else str(old).encode()):
             return False
         await (await self.values()).update(key, str(new).encode(), last=revision)
@@ -126,7 +128,7 @@ class Client(sunder.Client):
     async def values(self):
         return await self.stream.key_value("sunder")
 
-    async def found(self, key):
+    async def fetch_entry(self, key):
         """Returns the value and its revision."""
         try:
             entry = await (await self.values()).get(key)

@@ -60,7 +60,7 @@ class Client(sunder.Client):
         return "Mode: leader" in self.db.command(b"srvr")
 
     def read(self, key):
-        return self.found(key)[0]
+        return self.fetch_entry(key)[0]
 
     def write(self, key, value):
         try:
@@ -73,7 +73,7 @@ class Client(sunder.Client):
             self.db.delete(f"/{key}")
 
     def cas(self, key, old, new):
-        value, version = self.found(key)
+        value, version = self.fetch_entry(key)
         if value != (None if old is None else str(old).encode()):
             return False
         if version is None:
@@ -82,7 +82,7 @@ class Client(sunder.Client):
             self.db.set(f"/{key}", str(new).encode(), version)
         return True
 
-    def found(self, key):
+    def fetch_entry(self, key):
         """Returns the value and its version."""
         # Otherwise, the node may answer with older data. A replaced leader confirms a `sync`, but no write.
         if self.reads == "sync":

@@ -32,7 +32,7 @@ SUFFIXES = frozenset({"", ".bz2", ".edn", ".gz", ".json", ".jsonl", ".log", ".tx
 """The suffixes of files that are unpacked. Only these files can belong to a history."""
 
 
-def unpacked(path: Path) -> Path:
+def unpack_archive(path: Path) -> Path:
     """Unpacks an archive. Returns the folder with its content, or the only file or folder in it.
 
     If the file is not an archive, returns its path unchanged. Raises UsageError if the archive is damaged.

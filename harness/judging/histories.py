@@ -18,7 +18,7 @@ from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import Around
 from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result, build_result
@@ -68,12 +68,12 @@ def parse_options(
 ) -> FormatOptions:
     """Reads the options of the command line. Raises UsageError for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
-        raise unknown("format", format, formats)
+        raise refuse_unknown("format", format, formats)
     if model is not None and model not in DATA_TYPES:
-        raise unknown("model", model, DATA_TYPES)
+        raise refuse_unknown("model", model, DATA_TYPES)
     known = dict.fromkeys([*levels.LEVELS, *CONSISTENCY_LEVELS])
     if isolation is not None and isolation not in known:
-        raise unknown("isolation level", isolation, known)
+        raise refuse_unknown("isolation level", isolation, known)
     if nil_reads is not None and nil_reads not in NIL_READS:
         raise UsageError(f"--nil-reads takes {' or '.join(NIL_READS)}, not {nil_reads!r}")
     return FormatOptions(
@@ -100,7 +100,7 @@ def _parse_meanings(operations: str | Mapping[str, str], model: str | None) -> d
     known = dict.fromkeys([IGNORE, *(f for each in DATA_TYPES.values() for f in each.operations)])
     for meaning in meanings.values():
         if meaning not in known:
-            raise unknown("operation", meaning, known)
+            raise refuse_unknown("operation", meaning, known)
     return meanings
 
 

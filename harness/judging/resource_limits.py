@@ -29,7 +29,7 @@ _AGAIN_SECONDS = 1.0
 exception that the signal handler raises while a destructor runs."""
 
 
-def _reported(file: str, name: str) -> int | None:
+def _read_memory_amount(file: str, name: str) -> int | None:
     """Returns an amount of memory from a file in /proc, in bytes. Returns None if the file does not contain it."""
     try:
         found = re.search(rf"{name}:\s*(\d+) kB", Path(file).read_text())
@@ -40,7 +40,7 @@ def _reported(file: str, name: str) -> int | None:
 
 def free_bytes() -> int | None:
     """Returns the free memory of this machine or container. Returns None if the system does not report it."""
-    available = _reported("/proc/meminfo", "MemAvailable")
+    available = _read_memory_amount("/proc/meminfo", "MemAvailable")
     amounts = [] if available is None else [available]
     group = Path("/sys/fs/cgroup")
     with suppress(OSError, ValueError):  # without a limit, the file contains `max`
@@ -110,7 +110,7 @@ class ResourceLimits:
         self.spent = {}
         before = patience.set(max(1.0, self.seconds / SECONDS))
         try:
-            with self._limited(), _alarm(self.seconds, self._over, _AGAIN_SECONDS):
+            with self._limit_memory(), _alarm(self.seconds, self._over, _AGAIN_SECONDS):
                 yield
         finally:
             patience.reset(before)
@@ -144,10 +144,12 @@ class ResourceLimits:
             raise OverBudget(f"stopped at the time limit of {self.seconds:g} s; raise --time")
 
     @contextmanager
-    def _limited(self) -> Generator[None]:
+    def _limit_memory(self) -> Generator[None]:
         # RLIMIT_DATA also counts allocated memory that was never used, so set the limit relative to the memory that is
         # allocated now.
-        allocated, resident = (_reported("/proc/self/status", name) for name in ("VmData", "RssAnon"))
+        allocated, resident = (
+            _read_memory_amount("/proc/self/status", name) for name in ("VmData", "RssAnon")
+        )
         if self.memory_bytes is None or allocated is None or resident is None:
             yield
             return

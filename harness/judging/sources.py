@@ -10,7 +10,7 @@ from sunder.history import limits
 from sunder.history.formats import catalog
 
 
-def opened(path: Path) -> Path:
+def open_source(path: Path) -> Path:
     """Returns the folder with the content of a capsule or archive, and unpacks it first if necessary.
 
     If the archive contains only one file or folder, returns the path of that file or folder. If `path` is not an
@@ -21,7 +21,7 @@ def opened(path: Path) -> Path:
         return path
     from sunder.harness.judging import archives
 
-    return archives.unpacked(path)
+    return archives.unpack_archive(path)
 
 
 def head_of(file: Path, count: int = catalog.HEAD_BYTES) -> bytes:
@@ -33,7 +33,7 @@ def head_of(file: Path, count: int = catalog.HEAD_BYTES) -> bytes:
         return b""
 
 
-def recorded(folder: Path) -> Path | None:
+def find_history_file(folder: Path) -> Path | None:
     """Returns the history file in a run folder of sunder, Jepsen or Maelstrom.
 
     Returns None for any other folder. The file may be a link, which `history_file` refuses.
@@ -48,11 +48,11 @@ def recorded(folder: Path) -> Path | None:
 
 def history_file(path: Path) -> Path:
     """Returns the history file in a file, folder or archive. Raises UsageError if there is none."""
-    path = opened(path)
+    path = open_source(path)
     if not path.exists():
         raise UsageError(f"{path} does not exist: give a run folder or a history file")
     if path.is_dir():
-        if (file := recorded(path)) is None:
+        if (file := find_history_file(path)) is None:
             if (run := run_files.newest(path)) is not None:
                 raise UsageError(f"{path} contains several runs: give one of them, such as {run}")
             raise UsageError(f"{path} holds no {run_files.HISTORY}: give a run folder or a history file")
@@ -100,8 +100,8 @@ def histories_within(path: Path) -> Contents:
 
     If the path is a single run or file, or holds no history, the result contains only the path itself.
     """
-    inside = opened(path)
-    if not inside.is_dir() or recorded(inside) is not None:
+    inside = open_source(path)
+    if not inside.is_dir() or find_history_file(inside) is not None:
         return Contents([path], [], 0)
     found: list[Path] = []
     without: dict[Path, set[str]] = {}
@@ -110,7 +110,7 @@ def histories_within(path: Path) -> Contents:
     for name, folders, entries in os.walk(inside):
         folder = Path(name)
         folders[:] = sorted(f for f in folders if not f.startswith("."))
-        if recorded(folder) is not None:
+        if find_history_file(folder) is not None:
             folders.clear()
             found.append(folder)
             continue

@@ -14,7 +14,7 @@ from sunder.checkers import registry
 from sunder.checkers.guarantees import also_read, usual_guarantee
 from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, decide, obligations, proved_by
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.common.errors import unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
 
@@ -49,7 +49,9 @@ def judge(
         header = with_obligations(header, is_run=bool(history.phases))
     header = with_waivers(with_checkers(header, chosen or ()), waived)
     history = with_header(history, header)
-    verdicts = registry.check_all(history, _needed(history), around=around, witnesses=witnesses)
+    verdicts = registry.check_all(
+        history, _select_needed_checkers(history), around=around, witnesses=witnesses
+    )
     failures = [*filter(None, [failure]), *_failures_in(history)]
     errors = [harness_error(each.text) for each in failures[:1]]
     cause = "sunder failed" if any(each.spoils for each in failures) else ""
@@ -68,7 +70,7 @@ def with_obligations(header: Header, *, is_run: bool = True) -> Header:
 
     # Without its plugin, the workload is unknown, and only the header says which of the guarantees apply.
     is_listed = header.obligations and header.workload not in WORKLOADS
-    found = obligations(header, [] if is_listed else _suited(header), is_run=is_run)
+    found = obligations(header, [] if is_listed else _select_suitable_checkers(header), is_run=is_run)
     return msgspec.structs.replace(header, obligations=tuple(dict.fromkeys([*header.obligations, *found])))
 
 
@@ -106,7 +108,7 @@ def must_exist(checkers: Iterable[str]) -> None:
     """Raises UsageError if one of the names is not a checker."""
     for name in checkers:
         if name not in registry.CHECKERS:
-            raise unknown("checker", name, registry.CHECKERS)
+            raise refuse_unknown("checker", name, registry.CHECKERS)
 
 
 def must_be_obligations(names: Iterable[str]) -> None:
@@ -115,10 +117,10 @@ def must_be_obligations(names: Iterable[str]) -> None:
     known = [*KINDS, *(name for name in registry.CHECKERS if name not in with_kinds)]
     for name in names:
         if name.partition(":")[0] not in known:
-            raise unknown("obligation", name, known)
+            raise refuse_unknown("obligation", name, known)
 
 
-def _suited(header: Header) -> list[str]:
+def _select_suitable_checkers(header: Header) -> list[str]:
     """Returns the checkers that suit the workload and the database. Some of them may only measure."""
     from sunder.workloads import WORKLOADS
     from sunder.workloads.pass_through import PassThrough
@@ -142,11 +144,14 @@ def _suited(header: Header) -> list[str]:
     ]
 
 
-def _needed(history: History) -> list[str]:
+def _select_needed_checkers(history: History) -> list[str]:
     """Returns the checkers to run: those that prove the obligations, and those that only measure."""
     header = history.header
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
-    measuring = [*header.checkers] or [*_suited(header), *["outages"] * bool(header.families)]
+    measuring = [*header.checkers] or [
+        *_select_suitable_checkers(header),
+        *["outages"] * bool(header.families),
+    ]
     # The simulator records an invariant of the store only if it was broken.
     broken = ["invariants"] if not header.checkers and history.select_observations("invariant") else []
     return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]

@@ -86,7 +86,7 @@ def top() -> Path:
     return Path(__file__).resolve().parents[2]
 
 
-def patched(mutant: Mutant, source: Path) -> dict[str, str]:
+def patch_sources(mutant: Mutant, source: Path) -> dict[str, str]:
     """Returns the new text of each file that the bug changes. Raises DoesNotApply if a patch does not fit."""
     texts: dict[str, str] = {}
     for patch in mutant.patches:
@@ -104,7 +104,7 @@ def apply(mutant: Mutant, destination: Path, *, source: Path | None = None) -> V
     """Copies the store to `destination` and adds the bug to the copy. If a patch does not fit, raises
     DoesNotApply and copies nothing."""
     source = source or Path(os.environ.get(FROZEN) or top())
-    texts = patched(mutant, source)
+    texts = patch_sources(mutant, source)
     for package in PACKAGES:
         _copy(source / package, destination / package)
     for file, text in texts.items():
@@ -129,7 +129,7 @@ def _copy(source: Path, destination: Path) -> None:
 
 
 @contextmanager
-def frozen(revision: str | None) -> Generator[None]:
+def freeze_code(revision: str | None) -> Generator[None]:
     """Makes child processes import a copy of the current code, so that later changes of the files do not affect them.
 
     Does nothing outside a checkout.
@@ -154,7 +154,7 @@ def frozen(revision: str | None) -> Generator[None]:
 
 
 @contextmanager
-def copied(mutant: Mutant) -> Generator[Variant]:
+def copy_with_bug(mutant: Mutant) -> Generator[Variant]:
     """Like `apply`, but uses a temporary directory, which is deleted at the end of the `with` block."""
     with scratch.folder("mutant") as directory:
         yield apply(mutant, directory)

@@ -117,7 +117,7 @@ def in_docstring(text: str) -> str:
 
 def _bare(schedule: Schedule) -> Schedule:
     """Removes what a replay does not need, such as settings that equal the defaults."""
-    usual = configuration.written(Settings())
+    usual = configuration.encode_settings(Settings())
     return msgspec.structs.replace(
         schedule,
         config={k: v for k, v in schedule.config.items() if k not in usual or v != usual[k]},

@@ -12,7 +12,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.verdict import Anomaly, Verdict
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.configuration import read as read_settings
 from sunder.harness.config.configuration import settings_of as settings_from
@@ -125,7 +125,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 def read(path: Path) -> Input:
     """Reads a run folder, a capsule, a schedule or a history. Raises UsageError if it cannot be read."""
-    path = sources.opened(path)
+    path = sources.open_source(path)
     try:
         if not path.is_file() or (
             path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()
@@ -173,7 +173,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     if missing := {key: text for key, text in held.items() if key not in {*given, *unused}}:
         raise configuration.must_repeat(source.name, missing)
     settings = settings_from(
-        configuration.merged(configuration.values(source.settings), {**given, "world": world})
+        configuration.merge_settings(configuration.values(source.settings), {**given, "world": world})
     )
     configuration.check_names(settings)
     configuration.check_world_settings(settings)
@@ -269,7 +269,7 @@ def settings_of(schedule: Schedule) -> Settings:
             options = cast("dict[str, Any]", config["options"])
             config["options"] = {name: v for name, v in options.items() if "." not in name}
         about = {"world": schedule.world, "system": schedule.system, "seed": schedule.seed}
-        settings = configuration.saved({**config, **about}, source="its config")
+        settings = configuration.read_saved_settings({**config, **about}, source="its config")
         configuration.validate(settings, elsewhere=True)
         if schedule.workload not in ("", settings.workload):
             raise UsageError(
@@ -312,12 +312,12 @@ def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
     for i, fault in enumerate(schedule.faults):
         for node in nodes_in(fault.fault):
             if node not in nodes and (node != LEADER or test.world.deterministic):
-                raise UsageError(f"{name}: fault {i}: {unknown('node', node, nodes)}")
+                raise UsageError(f"{name}: fault {i}: {refuse_unknown('node', node, nodes)}")
 
 
 def _wrong_operation(op: TimedOp, workload: Workload) -> str:
     if op.f not in workload.operations:
-        return str(unknown(f"operation of {workload.name}", op.f, workload.operations))
+        return str(refuse_unknown(f"operation of {workload.name}", op.f, workload.operations))
     key, value, meta = str, int, _CartMeta if workload.name == "cart" else _Meta
     if op.f == workload.final_f:
         value, meta = Any, _Meta

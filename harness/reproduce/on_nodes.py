@@ -35,7 +35,7 @@ DISRUPTIONS_MAX = 4
 """How many schedules with a single fault to try."""
 
 PAUSE_NS_MAX = 400_000_000
-"""The maximum pause between events after `_hurried` has shortened a schedule. It is long enough to inject a fault."""
+"""The maximum pause between events after `_shorten_pauses` has shortened a schedule. It is long enough to inject a fault."""
 
 CONFIRM_ATTEMPTS = 3
 CONFIRM_SHARE = 0.25
@@ -65,7 +65,7 @@ class Attempts:
         """
         self.count += 1
         self._show(lambda: f"attempt {self.count}: {self.doing}")
-        repeated = rounds.repeated(aim(schedule, self.settings.world), self.settings.world)
+        repeated = rounds.repeat_schedule(aim(schedule, self.settings.world), self.settings.world)
         result = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
         # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
         same = self.wanted[:2] in {failure[:2] for failure in result.failures}
@@ -192,13 +192,13 @@ def _parts(schedule: Schedule, anomaly: Anomaly | None, *, repeats: bool) -> Ite
         for disruption in [f for f in disruptions_of(schedule) if f.time <= last][
             : -DISRUPTIONS_MAX - 1 : -1
         ]:
-            yield _hurried(msgspec.structs.replace(part(schedule, mine, [disruption], anomaly), end=0))
+            yield _shorten_pauses(msgspec.structs.replace(part(schedule, mine, [disruption], anomaly), end=0))
     alone = [] if repeats else [(mine, list[TimedFault]())]
     for ops, standing in (*alone, (mine, faults), (close, faults), (so_far, faults)):
         yield msgspec.structs.replace(part(schedule, ops, standing, anomaly), end=0)
 
 
-def _hurried(schedule: Schedule) -> Schedule:
+def _shorten_pauses(schedule: Schedule) -> Schedule:
     """Shortens long pauses between events, so that attempts take less time."""
     times: dict[int, int] = {}
     before_ns = now_ns = 0

@@ -42,7 +42,7 @@ def replay_in_test(
         load(name)
     source = inputs.of_schedule(schedule, world)
     settings = inputs.settings_in(source, world, own)
-    in_rounds = replace(source, schedule=rounds.repeated(source.schedule, world))
+    in_rounds = replace(source, schedule=rounds.repeat_schedule(source.schedule, world))
     result = replaying.replay(in_rounds, settings, times=times)
     assert result.attempts is not None
     idle = [f"fault {n}, a {name}" for n, name in result.attempts.ineffective.items() if n not in ineffective]

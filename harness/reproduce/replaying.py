@@ -171,7 +171,7 @@ def note_changes(environment: Mapping[str, Any]) -> None:
     if planted is not None and then and then.get("digest") != planted.digest:
         screen.note(f"the planted bug {planted.mutant} was changed since this run, so results may differ")
     recorded: dict[str, str] = environment.get("plugins", {})
-    for name, digest in plugins.described().items():
+    for name, digest in plugins.hash_plugins().items():
         if recorded.get(name, digest) != digest:
             screen.note(f"{name} was changed since this run, so results may differ")
     if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):

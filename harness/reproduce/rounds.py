@@ -21,7 +21,7 @@ the overlap of operations matter in a schedule without faults.
 """
 
 
-def repeated(schedule: Schedule, world: str) -> Schedule:
+def repeat_schedule(schedule: Schedule, world: str) -> Schedule:
     """Returns the schedule with its operations repeated many times.
 
     Each round uses new keys. The clients swap roles after each round, so that the same operations reach other nodes. If
@@ -45,7 +45,7 @@ def repeated(schedule: Schedule, world: str) -> Schedule:
         times.append(times[-1] + (0 if later.after else min(later.time - earlier.time, PAUSE_NS_MAX)))
     length_ns, step = times[-1] + ROUND_NS, ops_step(schedule)
 
-    def moved(op: TimedOp, time: int, turn: int) -> TimedOp:
+    def move_operation(op: TimedOp, time: int, turn: int) -> TimedOp:
         renamed = (
             {"key": f"{op.key}-{turn}"}
             if op.key is not None
@@ -63,7 +63,9 @@ def repeated(schedule: Schedule, world: str) -> Schedule:
     return msgspec.structs.replace(
         schedule,
         ops=tuple(
-            moved(op, time, turn) for turn in range(rounds) for op, time in zip(ops, times, strict=True)
+            move_operation(op, time, turn)
+            for turn in range(rounds)
+            for op, time in zip(ops, times, strict=True)
         ),
         keys=tuple(f"{key}-{turn}" for turn in range(rounds) for key in schedule.keys),
         end=0,

@@ -111,11 +111,11 @@ class Minimiser:
             schedule=self.best,
             attempts=self.attempts,
             minimal=self.minimal,
-            needed=tuple(self._needed()),
+            needed=tuple(self._test_each_event()),
             interrupted=self.interrupted,
         )
 
-    def judged(self, candidate: Schedule) -> Judged:
+    def judge_candidate(self, candidate: Schedule) -> Judged:
         """Runs a smaller schedule and returns the result. If the schedule was run before, returns the known result.
 
         Raises BudgetSpent if the budget allows no further run.
@@ -129,7 +129,7 @@ class Minimiser:
             known = self._known[content] = self.judge(candidate)
         return known
 
-    def _needed(self) -> Iterator[Needed]:
+    def _test_each_event(self) -> Iterator[Needed]:
         """Yields each event of the best schedule, in order of time, with the result of a run without this event. Skips
         events for which there was no such run.
         """
@@ -141,7 +141,7 @@ class Minimiser:
     def _try(self, candidate: Schedule, step: str) -> bool:
         if candidate == self.best:
             return False
-        if not self.judged(candidate).same:
+        if not self.judge_candidate(candidate).same:
             return False
         self.best = candidate
         self.minimal = False

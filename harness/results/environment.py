@@ -45,7 +45,7 @@ def build() -> Build:
         version=versions().get("sunder-db", "unknown"),
         source=source.hexdigest()[:8],
         python=".".join(platform.python_version_tuple()[:2]),
-        plugins=plugins.described(),
+        plugins=plugins.hash_plugins(),
     )
 
 
@@ -61,7 +61,7 @@ def describe() -> dict[str, Any]:
         "versions": versions(),
         "revision": revision(),
         "mutant": {"name": variant.mutant, "digest": variant.digest} if variant else None,
-        "plugins": plugins.described(),
+        "plugins": plugins.hash_plugins(),
     }
 
 

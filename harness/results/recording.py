@@ -143,7 +143,7 @@ class Recording:
 
     def _description(self) -> dict[str, bytes | str]:
         return {
-            run_files.SETTINGS: run_folder.as_json(configuration.written(self.settings)),
+            run_files.SETTINGS: run_folder.as_json(configuration.encode_settings(self.settings)),
             run_files.ENVIRONMENT: run_folder.as_json(self.environment),
         }
 

@@ -115,7 +115,7 @@ def read_run(path: Path) -> SavedRun:
     """Reads the settings, results and environment of a run. Raises UsageError if they cannot be read."""
     folder = find_run(path)
     content = _content(folder / run_files.SETTINGS, dict[str, Any])
-    settings = configuration.saved(content, source=str(folder / run_files.SETTINGS))
+    settings = configuration.read_saved_settings(content, source=str(folder / run_files.SETTINGS))
     # Save replays in the same directory as the run, unless the run was moved.
     if Path(runs := str(content.get("runs"))).resolve() == folder.resolve().parent.parent:
         settings = msgspec.structs.replace(settings, runs=runs)

@@ -27,7 +27,9 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
     seen: Counter[str] = Counter()
     found = site.Index(root)
     fixed = {
-        f"{campaign}/{run}".lstrip("/") for campaign in found.campaigns for run in _fixed(root / campaign)
+        f"{campaign}/{run}".lstrip("/")
+        for campaign in found.campaigns
+        for run in _list_fixed_runs(root / campaign)
     }
     for path in found.runs:
         try:
@@ -44,7 +46,7 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
                 yield root / path
 
 
-def _fixed(campaign: Path) -> list[str]:
+def _list_fixed_runs(campaign: Path) -> list[str]:
     try:
         with open_outcomes(campaign / DATABASE) as outcomes:
             return outcomes.fixed_runs()

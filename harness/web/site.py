@@ -208,7 +208,7 @@ read."""
 
 NO_VERDICT = "no verdict yet: the run is still active, or was interrupted"
 
-DEFAULTS = configuration.written(Settings())
+DEFAULTS = configuration.encode_settings(Settings())
 
 
 class Index:

@@ -108,7 +108,7 @@ def with_fault(settings: Deviation, fault: ClockFault, name: str, now_ns: int) -
     """Adds a clock fault to the current errors of a node's clock. Returns the result."""
     match fault:
         case Skew(offsets_ns):
-            return settings.skewed(offsets_ns[name], now_ns)
+            return settings.jump_to(offsets_ns[name], now_ns)
         case Drift(rates_ppm):
             return settings.drifting(rates_ppm[name], now_ns)
         case Strobe(step_ns=step_ns, period_ns=period_ns):

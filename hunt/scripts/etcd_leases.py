@@ -44,11 +44,11 @@ class Client(sunder.Client):
         return tried(self.etcd, "lease/revoke", {"ID": number(key)})
 
     def put(self, key, value):
-        asked = {"key": etcd.coded(key), "value": etcd.coded(value), "lease": number(key)}
+        asked = {"key": etcd.encode_value(key), "value": etcd.encode_value(value), "lease": number(key)}
         return tried(self.etcd, "kv/put", asked)
 
     def get(self, key):
-        return self.etcd.found(key)[0]
+        return self.etcd.fetch_entry(key)[0]
 
     def renew(self, key):
         renewed = self.etcd.ask("lease/keepalive", {"ID": number(key)})["result"]

@@ -15,11 +15,11 @@ class Client(kine.Client):
         self.kv.Put(pb.PutRequest(key=name(key), value=json.dumps(value).encode()), timeout=2)
 
     def read(self, key):
-        found = self.found(key)
+        found = self.fetch_entry(key)
         return json.loads(found[0].value) if found else None
 
     def delete(self, key):
-        found = self.found(key)
+        found = self.fetch_entry(key)
         if found:
             unchanged = pb.Compare(target=kine.MOD, key=name(key), mod_revision=found[0].mod_revision)
             delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=name(key)))
@@ -28,7 +28,7 @@ class Client(kine.Client):
             if not self.kv.Txn(change, timeout=2).succeeded:
                 raise kine.Refused
 
-    def found(self, key):
+    def fetch_entry(self, key):
         return self.kv.Range(pb.RangeRequest(key=name(key)), timeout=2).kvs
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.harness.core.cluster.answers import CHANGES, RETURNS, checked
+from sunder.harness.core.cluster.answers import CHANGES, RETURNS, check_answer
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.smoke_test import Wrong, check_held_lock
 
@@ -47,15 +47,15 @@ ARGUMENTS = {"txn": (STEPS,), "generate": (), "poll": ({"partition0": 0},), "bal
     ],
 )
 def test_answers_are_recorded_as_plain_data(method: str, workload: str, returned: Any, recorded: Any) -> None:
-    assert checked(method, ARGUMENTS.get(method, ("k0",)), returned, workload) == recorded
+    assert check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, workload) == recorded
 
 
 @pytest.mark.parametrize("method", [*RETURNS, "own"])
 @pytest.mark.parametrize("returned", [object(), [object()], {"value": object()}])
 def test_no_other_type_enters_the_history(method: str, returned: Any) -> None:
     with pytest.raises(sunder.UsageError, match=rf"^{method}\(.*\) returned .*, but should return "):
-        checked(method, ARGUMENTS.get(method, ("k0",)), returned)
-    assert all(checked(method, ("k0",), returned) is True for method in CHANGES)
+        check_answer(method, ARGUMENTS.get(method, ("k0",)), returned)
+    assert all(check_answer(method, ("k0",), returned) is True for method in CHANGES)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_no_other_type_enters_the_history(method: str, returned: Any) -> None:
 )
 def test_an_answer_that_checkers_would_misread_is_refused(method: str, workload: str, returned: Any) -> None:
     with pytest.raises(sunder.UsageError, match="change this method of the client"):
-        checked(method, ARGUMENTS.get(method, ("k0",)), returned, workload)
+        check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, workload)
 
 
 def test_every_operation_is_checked() -> None:

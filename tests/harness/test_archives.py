@@ -100,7 +100,7 @@ def test_an_archive_writes_only_plain_files_into_its_own_folder() -> None:
     )
     for name in ("evil.tar", "evil.zip"):
         archive = packed(name, dict.fromkeys(names, GOOD), ("run/link.edn", "/etc/passwd"), ("out", "/tmp"))
-        folder = sources.opened(Path(archive))
+        folder = sources.open_source(Path(archive))
         assert sorted(os.listdir(folder)) == ["a.edn", "b.edn"]
     assert [*Path().glob("outside*"), *Path("..").glob("outside*"), *Path("/tmp").glob("outside.edn")] == []
 
@@ -108,7 +108,7 @@ def test_an_archive_writes_only_plain_files_into_its_own_folder() -> None:
 def test_an_archive_that_would_fill_the_disk_is_refused() -> None:
     archive = packed("bomb.tar.gz", {"history.edn": bytes(64 << 20)})
     with pytest.raises(UsageError, match="is too large"):
-        sources.opened(Path(archive))
+        sources.open_source(Path(archive))
     assert list(Path("runs/capsules").iterdir()) == []
 
 

@@ -25,7 +25,7 @@ from sunder.harness.campaign.queue import Queue
 from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.configuration import resolve, written
+from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.confidence import Rate
@@ -281,7 +281,7 @@ def test_a_run_is_repeated_only_on_hosts_that_the_user_chose(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     small_run(run := tmp_path / "run")
-    settings = written(resolve({"seed": 1})) | {"world": "ssh", "hosts": "theirs.yaml"}
+    settings = encode_settings(resolve({"seed": 1})) | {"world": "ssh", "hosts": "theirs.yaml"}
     (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(settings))
     commands: list[list[str]] = []
 
@@ -342,7 +342,7 @@ class Nights:
                 if fingerprint != TRACE:  # the night had no time to shrink it
                     small_run(small_runs.folder_of(folder, fingerprint))
                 (folder / run_files.SETTINGS).write_bytes(
-                    msgspec.json.encode(written(resolve({"seed": seed})))
+                    msgspec.json.encode(encode_settings(resolve({"seed": seed})))
                 )
             answer = Result(
                 verdict=Valid.UNKNOWN
@@ -374,7 +374,7 @@ def small_run(folder: Path) -> None:
         seed=1,
         fingerprints=(folder.name.replace("-", "/", 1),),
     )
-    (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
+    (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(encode_settings(settings)))
     (folder / run_files.RESULTS).write_bytes(msgspec.json.encode(found))
     ops = 100 if folder.name == UNSHRUNK.replace("/", "-") else 1
     schedule = Schedule(ops=(TimedOp(time=0, thread=0, f=folder.name),) * ops)
@@ -487,7 +487,9 @@ def test_a_bug_is_found_behind_another_one(
             folder = Path(runs) / "cart" / f"again-{job[0].settings.seed}"
             if not (tree / "hint").exists() and (tree / "read").exists():
                 small_run(small_runs.folder_of(folder, hidden))
-                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
+                (folder / run_files.SETTINGS).write_bytes(
+                    msgspec.json.encode(encode_settings(job[0].settings))
+                )
                 answer = Result(
                     verdict=Valid.INVALID, message="lost", fingerprints=(hidden,), path=str(folder)
                 )
@@ -510,7 +512,7 @@ def test_jobs_run_only_once_without_the_same_commit(repository: Repository, nigh
         while job := queue.take(()):
             ran.append(folder := Path(runs) / "cart" / f"again-{len(ran)}")
             small_run(small_runs.folder_of(folder, LOST))
-            (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(job[0].settings)))
+            (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(encode_settings(job[0].settings)))
             answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path=str(folder))
             yield FinishedJob(job[0], answer)
 
@@ -661,7 +663,7 @@ def jobs_that_fail(failures: Callable[[Path, int], tuple[str, ...]]) -> Any:
             shown, folder = failures(tree, settings.seed or 0), Path(runs, "cart", f"again-{settings.seed}")
             for fingerprint in shown if runs else ():
                 small_run(small_runs.folder_of(folder, fingerprint))
-                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(written(settings)))
+                (folder / run_files.SETTINGS).write_bytes(msgspec.json.encode(encode_settings(settings)))
             verdict = Valid.INVALID if shown else Valid.VALID
             yield FinishedJob(
                 taken[0], Result(verdict=verdict, message="", fingerprints=shown, path=str(folder))

@@ -59,7 +59,7 @@ def rewritten(change: dict[str, bytes]) -> Path:
 def test_only_files_of_a_run_are_unpacked(calm: Path) -> None:
     capsule.pack(calm, Path("a.sunder"))
     names = ("../outside", "nodes/../../outside.log", "/tmp/outside.log", "nodes/\x1b[2J.log", "outside.py")
-    folder = sources.opened(rewritten(dict.fromkeys(names, b"x")))
+    folder = sources.open_source(rewritten(dict.fromkeys(names, b"x")))
     assert sorted(path.name for path in folder.iterdir()) == [
         "environment.json",
         "history.jsonl",
@@ -86,7 +86,7 @@ def test_a_capsule_that_was_cut_off_is_damaged(calm: Path) -> None:
     capsule.pack(calm, Path("a.sunder"))
     Path("cut.sunder").write_bytes(Path("a.sunder").read_bytes()[:-40])
     with pytest.raises(UsageError, match=r"cut\.sunder is damaged"):
-        sources.opened(Path("cut.sunder"))
+        sources.open_source(Path("cut.sunder"))
 
 
 def test_a_flipped_byte_in_a_capsule_is_reported_in_one_sentence(calm: Path) -> None:
@@ -105,7 +105,7 @@ def test_a_link_in_a_capsule_becomes_a_plain_file(calm: Path) -> None:
         entry = zipfile.ZipInfo("nodes/n9.log")
         entry.external_attr = 0o120777 << 16
         archive.writestr(entry, b"/etc/passwd")
-    file = sources.opened(Path("a.sunder")) / "nodes" / "n9.log"
+    file = sources.open_source(Path("a.sunder")) / "nodes" / "n9.log"
     assert not file.is_symlink() and file.read_text() == "/etc/passwd"
 
 
@@ -198,6 +198,6 @@ def test_a_capsule_has_the_small_files_for_the_nodes_and_names_the_others(calm: 
     assert "lacks large, password, tls.key," in " ".join(
         printed(["capsule", str(calm), "-o", "a.sunder"]).err.split()
     )
-    client = sources.opened(Path("a.sunder")) / "client"
+    client = sources.open_source(Path("a.sunder")) / "client"
     copies = {str(file.relative_to(client)) for file in client.rglob("*.txt")}
     assert copies == {"mine.py.txt", "server.py.txt", "conf/db.toml.txt"}

@@ -26,7 +26,7 @@ def at(settings: Deviation, *moments: int, off_by: int = 0, within_ns: int = 500
 
 
 RIGHT = at(TRUE, 0)
-JUMPED = TRUE.skewed(-SECOND, 10)
+JUMPED = TRUE.jump_to(-SECOND, 10)
 DRIFTING = TRUE.drifting(1_000, 10)
 STROBING = TRUE.strobing(SECOND, 80 * MS, 10)
 EIGHTHS = tuple(10 + i * 10 * MS + 100 for i in range(9))
@@ -42,7 +42,7 @@ def test_a_jump_is_verified_if_the_clock_had_another_offset_before() -> None:
 
 
 def test_a_jump_of_a_drifting_and_strobing_clock_is_verified() -> None:
-    jump, both = Skew({"n": 7}), DRIFTING.strobing(SECOND, 80 * MS, 10).skewed(7, 30)
+    jump, both = Skew({"n": 7}), DRIFTING.strobing(SECOND, 80 * MS, 10).jump_to(7, 30)
     for moment in (40, 50 * MS, 90 * MS):
         assert shows_clock_fault(jump, {"n": at(JUMPED, 5)}, {"n": at(both, moment)})
     assert not shows_clock_fault(jump, {"n": at(JUMPED, 5)}, {"n": at(both, 40, off_by=SECOND // 2)})

@@ -111,7 +111,7 @@ def victim(tmp_path: Path) -> Iterator[Victim]:
 def test_a_running_program_sees_a_wrong_wall_clock_until_the_agent_ends(victim: Victim) -> None:
     steady = victim.tell("monotonic")
     for offset_ns in (HOUR, -HOUR, SECOND // 2):
-        assert victim.set(TRUE.skewed(offset_ns, 0))["unreachable"] == {}
+        assert victim.set(TRUE.jump_to(offset_ns, 0))["unreachable"] == {}
         assert victim.is_off(offset_ns)
     assert 0 < victim.tell("monotonic") - steady < HOUR
     victim.end()
@@ -120,7 +120,7 @@ def test_a_running_program_sees_a_wrong_wall_clock_until_the_agent_ends(victim: 
 
 @intel_only
 def test_a_drift_continues_from_the_current_offset(victim: Victim) -> None:
-    victim.set(TRUE.skewed(HOUR, 0).drifting(1_000_000, time.monotonic_ns()))
+    victim.set(TRUE.jump_to(HOUR, 0).drifting(1_000_000, time.monotonic_ns()))
     true = time.time_ns()
     assert HOUR < victim.tell("wall") - true < 2 * HOUR
     # Any time may pass between two readings, so each reading of the wall clock lies between two others.
@@ -133,7 +133,7 @@ def test_a_drift_continues_from_the_current_offset(victim: Victim) -> None:
 
 @intel_only
 def test_new_programs_get_the_same_clock(victim: Victim) -> None:
-    victim.set(TRUE.skewed(HOUR, 0))
+    victim.set(TRUE.jump_to(HOUR, 0))
     assert victim.is_off(HOUR, "child")
     victim.restart()
     wait_for(lambda: victim.is_off(HOUR))

@@ -296,7 +296,7 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
     recording.environment["plugins"] = {"database.py": "old"}
     recording.conclude(found)
     for version, is_found in (("old", True), ("new", False)):
-        monkeypatch.setattr(plugins, "described", lambda version=version: {"database.py": version})
+        monkeypatch.setattr(plugins, "hash_plugins", lambda version=version: {"database.py": version})
         assert (measured.newest(settings) is not None) == is_found
 
 

@@ -161,7 +161,7 @@ def planted(place: Path, old: str, new: str, *others: apply.Patch) -> subprocess
         preset="quiet",
         seen_by=(),
     )
-    with apply.copied(mutant) as variant:
+    with apply.copy_with_bug(mutant) as variant:
         words = ("run", "--preset", "quiet", "--time", "5s", "--seed", "1")
         return python(*apply.command(*words)[1:], at=place, **variant.environment({}))
 

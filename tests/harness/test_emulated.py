@@ -255,7 +255,7 @@ def test_the_simulator_repeats_the_built_in_store() -> None:
 
 def schedule_of(settings: Settings, *ops: TimedOp, **more: Any) -> Schedule:
     """The schedule of a run of etcd in the emulated machine."""
-    config = configuration.recorded(settings, {})
+    config = configuration.record_settings(settings, {})
     nodes = ("n1", "n2", "n3")
     return Schedule(
         seed=7, world="vm", system="etcd", workload="register", nodes=nodes, ops=ops, config=config, **more

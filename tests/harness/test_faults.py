@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import fault_schedule
-from sunder.harness.config.configuration import flags, resolve, written
+from sunder.harness.config.configuration import encode_settings, flags, resolve
 from sunder.nemeses.fault import FAMILIES, Heal, Kill, Partition, Pause, Restart, Skew, Stop, Wipe
 from sunder.nemeses.plan import Scope, parts, scheme
 from sunder.nemeses.target import resolve_targets
@@ -27,7 +27,7 @@ def made(text: str, seed: int = 1) -> list[tuple[float, Any]]:
     """Returns (seconds, fault) for every fault in a schedule."""
     return [
         (e.time / SECOND, e.fault)
-        for e in fault_schedule.planned(fault_schedule.parse(text), FIVE, Draws(seed))
+        for e in fault_schedule.plan_faults(fault_schedule.parse(text), FIVE, Draws(seed))
     ]
 
 
@@ -99,10 +99,10 @@ def test_the_end_of_a_replaced_fault_does_not_end_the_newer_one(
     for order in (lines, lines[::-1]):
         planned = made("".join(f"- {{at: {line}}}\n" for line in order))
         assert [seconds for seconds, fault in planned if isinstance(fault, Heal)] == wanted
-        events = fault_schedule.planned(
+        events = fault_schedule.plan_faults(
             fault_schedule.parse("".join(f"- {{at: {line}}}\n" for line in order)), FIVE, Draws(1)
         )
-        assert made(fault_schedule.written(events)) == planned
+        assert made(fault_schedule.format_faults(events)) == planned
 
 
 def test_a_partition_cuts_links_between_groups_only() -> None:
@@ -226,7 +226,9 @@ def test_every_random_plan_can_be_written_and_read_back(seed: int, chosen: set[s
     scope = Scope(nodes=FIVE, spares=("n6", "n7"), replaces=True, keys=("k1", "a b"))
     weights = dict.fromkeys(sorted(chosen), 1)
     drawn = scheme(weights, scope, parts(20 * SECOND, 2 * SECOND), 2 * SECOND, Draws(seed), varied=True)
-    read = fault_schedule.planned(fault_schedule.parse(fault_schedule.written(drawn)), nodes, Draws(seed + 1))
+    read = fault_schedule.plan_faults(
+        fault_schedule.parse(fault_schedule.format_faults(drawn)), nodes, Draws(seed + 1)
+    )
     assert [(e.time, e.fault) for e in read] == [(e.time, e.fault) for e in drawn]
 
 
@@ -275,7 +277,7 @@ def test_the_schedule_determines_the_fault_families(tmp_path: Path) -> None:
 
 def test_a_schedule_can_be_saved_in_files_and_flags() -> None:
     settings = resolve({"faults": "- {at: 1s, fault: kill, nodes: n1}\n# why\n", "seed": 3})
-    assert resolve(file=written(settings)) == settings
+    assert resolve(file=encode_settings(settings)) == settings
     words = flags(settings)
     said = dict(zip(words[::2], words[1::2], strict=True))
     assert resolve({name.removeprefix("--"): value for name, value in said.items()}) == settings

@@ -43,7 +43,7 @@ class Checkout:
 
     def plant(self, mutant: str) -> str:
         """Commits a planted bug."""
-        for file, text in apply.patched(MUTANTS[mutant], self.folder).items():
+        for file, text in apply.patch_sources(MUTANTS[mutant], self.folder).items():
             (self.folder / file).write_text(text)
         return self.commit(f"Break the store with {mutant}")
 

@@ -218,7 +218,7 @@ def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scene(cluster: clusters.Cluster, say: Any) -> None:
-        db = DriverConnection(Replicated, cluster.followed)
+        db = DriverConnection(Replicated, cluster.choose_leader_node)
         with pytest.raises(Definite, match="no node says that it leads"):
             await db.perform("get", "k", None)
         await say(n1=True, n2=False)

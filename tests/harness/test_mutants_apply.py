@@ -93,7 +93,7 @@ def test_the_digest_covers_only_the_patch() -> None:
 
 @pytest.mark.parametrize("name", list(MUTANTS))
 def test_every_mutant_applies_to_the_current_store(name: str) -> None:
-    texts = apply.patched(MUTANTS[name], apply.top())
+    texts = apply.patch_sources(MUTANTS[name], apply.top())
     assert texts
     for file, text in texts.items():
         assert file.split("/")[0] in apply.PACKAGES, "other files are not copied"
@@ -109,7 +109,7 @@ def test_every_mutant_names_what_exists(name: str) -> None:
 
 def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
     sample = mutant(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
-    with apply.copied(sample) as variant:
+    with apply.copy_with_bug(sample) as variant:
         script = (
             "from sunder.harness.planted_bugs.apply import current; from sunder.store import config;"
             "print(current().mutant, config.Config(node='a', peers={}).n, config.__file__)"
@@ -172,7 +172,7 @@ def test_a_change_of_the_code_does_not_reach_a_running_night(
         "-c",
         "import sunder.store.node as node; print(node.__file__, hasattr(node, 'CHANGED'))",
     ]
-    with apply.frozen("abc1234"):
+    with apply.freeze_code("abc1234"):
         with (code / "store" / "node.py").open("a") as file:
             file.write("\nCHANGED = True\n")
         used, changed = subprocess.run(where, capture_output=True, text=True, check=True).stdout.split()

@@ -13,7 +13,7 @@ import sunder
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.modelled import workload
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.cluster.own_load import shaped
+from sunder.harness.core.cluster.own_load import shape_load
 from sunder.history.generator import SECOND, draws, sequence, stagger
 from sunder.history.op import HOLD, Op
 from sunder.workloads import WORKLOADS
@@ -23,7 +23,7 @@ from sunder.workloads.workload import Options
 def asked(load: Any, workload: str = "queue", count: int = 400, faults: tuple[str, ...] = ()) -> list[Any]:
     """Returns the first operations of a workload for a client with this `load`."""
     client = type("Client", (sunder.Client,), {"load": load})()
-    generator = shaped(WORKLOADS[workload], Options(), client, lambda: faults)
+    generator = shape_load(WORKLOADS[workload], Options(), client, lambda: faults)
     return [*islice(sequence(generator, draws(1)), count)]
 
 
@@ -132,6 +132,6 @@ def test_an_operation_cas_of_a_model_has_any_value() -> None:
 
         def cas(self, key: str, value: int) -> None: ...
 
-    generator = shaped(workload("mine", Modelled), Options(), Modelled(), lambda: ())
+    generator = shape_load(workload("mine", Modelled), Options(), Modelled(), lambda: ())
     asks = [*islice(sequence(generator, draws(0)), 20)]
     assert {type(each.value) for each in asks if each.f == "cas"} == {int}

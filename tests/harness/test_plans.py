@@ -83,7 +83,7 @@ def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> Non
 
 def test_a_printed_plan_can_be_read_back() -> None:
     drawn = faults_of(settings(), 5)
-    given = faults_of(settings(faults=fault_schedule.written(drawn)), 6)
+    given = faults_of(settings(faults=fault_schedule.format_faults(drawn)), 6)
     assert [(e.time, e.fault) for e in given] == [(e.time, e.fault) for e in drawn]
 
 

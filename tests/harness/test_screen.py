@@ -98,7 +98,7 @@ def test_colours_do_not_change_where_a_line_ends(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     painted = screen.paint("INVALID", "red")
-    wrapped = screen.folded(f"{painted}  a put is lost: no node has it", 24)
+    wrapped = screen.wrap_text(f"{painted}  a put is lost: no node has it", 24)
     assert painted != "INVALID"
     assert wrapped == f"{painted}  a put is lost:\n         no node has it"
 

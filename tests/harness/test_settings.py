@@ -186,7 +186,7 @@ def test_the_default_faults_fit_the_world() -> None:
 )
 def test_settings_can_be_read_back_from_files_and_flags(flags: dict[str, Any]) -> None:
     settings = resolve(flags)
-    content = msgspec.json.decode(msgspec.json.encode(configuration.written(settings)))
+    content = msgspec.json.decode(msgspec.json.encode(configuration.encode_settings(settings)))
     repeated = {name: value for name, value in flags.items() if not configuration.BY_KEY[name].by_file}
     assert resolve(repeated, file=content) == settings
     assert _by_flags(configuration.flags(settings)) == settings

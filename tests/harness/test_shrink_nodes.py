@@ -235,7 +235,7 @@ def stale(client: int) -> Schedule:
 
 
 def test_a_race_is_repeated_on_new_keys_and_by_other_clients() -> None:
-    many = rounds.repeated(stale(0), "docker")
+    many = rounds.repeat_schedule(stale(0), "docker")
     assert [(o.time / 1e6, o.thread, o.key, o.order, o.after) for o in many.ops[:4]] == [
         (0, 0, "x-0", 7, ()),
         (0, 1, "x-0", 9, (7,)),
@@ -249,7 +249,7 @@ def test_a_race_is_repeated_on_new_keys_and_by_other_clients() -> None:
 @pytest.mark.parametrize("changes", [{"faults": (TimedFault(1, KILL),)}, {"workload": "queue"}])
 def test_faults_and_workloads_with_fixed_keys_are_not_repeated(changes: dict[str, Any]) -> None:
     once = msgspec.structs.replace(stale(0), **changes)
-    assert rounds.repeated(once, "docker") is once
+    assert rounds.repeat_schedule(once, "docker") is once
 
 
 def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
@@ -393,7 +393,7 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
         system=system,
         workload="register",
         nodes=("a", "b"),
-        config=configuration.recorded(settings, {}),
+        config=configuration.record_settings(settings, {}),
         faults=(TimedFault(5, Kill(("b",))),),
     )
     source = Input(name="it", settings=settings, schedule=kept)

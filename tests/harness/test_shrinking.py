@@ -174,7 +174,7 @@ def test_a_planted_bug_becomes_a_test_that_only_the_mutant_fails(tmp_path: Path)
     assert "without it the failure disappears" in told
     clean = run_tests("test_hint.py", at=tmp_path)
     assert clean.returncode == 0, clean.stdout
-    with apply.copied(MUTANTS["hint-pop-first"]) as variant:
+    with apply.copy_with_bug(MUTANTS["hint-pop-first"]) as variant:
         planted = run_tests("test_hint.py", at=tmp_path, **variant.environment({}))
     assert planted.returncode == 1, planted.stdout
     assert "too-few-copies" in planted.stdout
@@ -279,5 +279,5 @@ def test_an_interrupt_before_the_first_confirmed_step_is_reported(
     Path("own_read.py").write_text(CONDEMNS)
     asked = "--preset register --nemesis none --time 1s --seed 1 --checkers read"
     assert call(["run", "--plugin", "own_read.py", *asked.split()]) == 1
-    monkeypatch.setattr(Minimiser, "judged", interrupted)
+    monkeypatch.setattr(Minimiser, "judge_candidate", interrupted)
     assert "before a smaller schedule was confirmed" in printed(["shrink", "runs/latest"], 130).err

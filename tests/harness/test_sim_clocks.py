@@ -39,7 +39,7 @@ def test_a_clock_shows_the_true_time_by_default() -> None:
 
 @given(st.integers(-(10**12), 10**12), st.integers(-999_999, 10**6), st.integers(-(10**12), 10**12), MOMENTS)
 def test_a_drift_begins_without_a_jump(offset_ns: int, ppm: int, step_ns: int, now_ns: int) -> None:
-    before = TRUE.skewed(offset_ns, 5).strobing(step_ns, 7 * MS, 3).drifting(1234, now_ns // 2)
+    before = TRUE.jump_to(offset_ns, 5).strobing(step_ns, 7 * MS, 3).drifting(1234, now_ns // 2)
     assert before.drifting(ppm, now_ns).at(now_ns) == before.at(now_ns)
 
 
@@ -62,7 +62,7 @@ def test_clocks_that_run_backwards_and_too_short_strobes_are_rejected() -> None:
 
 
 def test_a_drift_continues_after_a_jump() -> None:
-    clock = Deviation().drifting(1_000_000, 0).skewed(-SECOND, 10 * SECOND)
+    clock = Deviation().drifting(1_000_000, 0).jump_to(-SECOND, 10 * SECOND)
     assert [clock.at(10 * SECOND), clock.at(12 * SECOND)] == [-SECOND, SECOND]
 
 

@@ -29,7 +29,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.options import Help, Option, options_of, struct_of
-from sunder.harness.config.configuration import flags, resolve, written
+from sunder.harness.config.configuration import encode_settings, flags, resolve
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -764,7 +764,7 @@ def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> Non
     said = {"system": "heartbeat", "seed": 1}
     settings = resolve({**said, "options": "heartbeat=50ms,fast=no"})
     assert struct_of(HeartbeatOptions, dict(settings.options)) == HeartbeatOptions(heartbeat_seconds=0.05)
-    assert resolve(file=written(settings)) == settings
+    assert resolve(file=encode_settings(settings)) == settings
     assert flags(settings)[2:4] == ["--option", "heartbeat=0.05s"]
     with pytest.raises(UsageError, match="unknown option of heartbeat 'hartbeat': did you mean 'heartbeat'"):
         resolve({**said, "options": "hartbeat=50ms"})

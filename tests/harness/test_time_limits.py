@@ -14,7 +14,7 @@ from sunder.harness.common import limits
 
 def test_a_call_that_never_returns_is_given_up() -> None:
     with pytest.raises(TimeoutError):
-        limits.limited(0.01, threading.Event().wait)
+        limits.call_with_limit(0.01, threading.Event().wait)
     with pytest.raises(TimeoutError):
         asyncio.run(limits.in_thread(0.01, threading.Event().wait))
 

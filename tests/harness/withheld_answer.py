@@ -58,7 +58,7 @@ def scene(chosen: dict[str, object]) -> None:
 
 
 def main(kind: str, withheld: int) -> None:
-    limits.limited, limits.in_thread = shorten(limits.limited), shorten(limits.in_thread)
+    limits.call_with_limit, limits.in_thread = shorten(limits.call_with_limit), shorten(limits.in_thread)
     DATABASES["tiny"] = Tiny
     chosen: dict[str, object] = {"system": "tiny", "nodes": 1, "nemesis": "kill", "seed": 1}
     run = new_run()

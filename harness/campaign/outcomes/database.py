@@ -372,7 +372,7 @@ class Outcomes:
         """Returns the id of the job's configuration. Stores the configuration if it is new."""
         s = anonymous(job.settings)
         if s not in self._configurations:
-            kept = {k: v for k, v in configuration.written(s).items() if k not in NOT_IDENTITY}
+            kept = {k: v for k, v in configuration.encode_settings(s).items() if k not in NOT_IDENTITY}
             row = (job.digest, job.label, s.system, s.world, s.mutant, msgspec.json.encode(kept).decode())
             [self._configurations[s]] = self.connection.execute(
                 "INSERT INTO configuration (digest, label, system, world, mutant, settings) VALUES (?, ?, ?, ?, ?, ?)"

@@ -281,7 +281,7 @@ def settings_of(row: Row, chosen: Mapping[str, Settings]) -> Settings:
     """
     if (own := chosen.get(row.job.partition("-")[0])) is not None:
         return msgspec.structs.replace(own, seed=row.settings["seed"])
-    return configuration.saved(row.settings, source=row.label)
+    return configuration.read_saved_settings(row.settings, source=row.label)
 
 
 def repeat_command(row: Row, chosen: Mapping[str, Settings]) -> str:

@@ -13,7 +13,7 @@ from sunder.harness.campaign.outcomes import message, summary
 from sunder.harness.campaign.outcomes.database import open_outcomes
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
 
 
@@ -64,7 +64,7 @@ def bugs(
     known = {*decided, *shown}
     for name in names:
         if entries and name not in known:
-            raise unknown("bug", name, known)
+            raise refuse_unknown("bug", name, known)
         given: dict[str, Any] = {"owner": owner, "known_until": until, "muted": mutes or None}
         entry = shown.get(name)
         if entry is not None and entry.shown and entry.bug.commit is None and (until or mutes):

@@ -26,7 +26,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import BY_KEY
-from sunder.harness.planted_bugs.apply import frozen
+from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.report import lists
 from sunder.harness.results.wording import count
 
@@ -122,7 +122,7 @@ def campaign(
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
         closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
-        frozen(running.revision),
+        freeze_code(running.revision),
     ):
         was_reported = running.night.finished is not None and (plan.folder / exports.JSON).is_file()
         earlier = conclusion.summarise_night(running) if was_reported else None

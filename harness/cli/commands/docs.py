@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.planted_bugs.apply import top
 
 
@@ -43,7 +43,7 @@ def docs(page: str) -> int:
     pages = list_pages()
     name = shorten_name(page.partition("#")[0])
     if name not in pages:
-        raise unknown("page", page, (each for each in pages if not each.startswith("decisions/")))
+        raise refuse_unknown("page", page, (each for each in pages if not each.startswith("decisions/")))
     text = pages[name].read_text("utf-8")
     if not sys.stdout.isatty() or pages[name].suffix != ".md":
         screen.lines(text.rstrip("\n"))

@@ -12,7 +12,7 @@ import click
 
 from sunder.harness.cli.options import option
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import PLUGGABLE, UsageError, unknown
+from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.results import next_steps
@@ -43,7 +43,7 @@ def new(kind: str, name: str, into: Path) -> int:
         pytest test_votes.py
     """
     if kind not in KINDS:
-        raise unknown("kind", kind, KINDS)
+        raise refuse_unknown("kind", kind, KINDS)
     module = _module(kind, name)
     if kind == "system":
         module = f"{module.removesuffix('_system')}_system"

@@ -60,7 +60,7 @@ def report(
 
 
 def _write(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:
-    path = sources.opened(path)
+    path = sources.open_source(path)
     if _is_bare_history(path):
         return _of_history(path, output, options, allowed)
     if options != GUESS:
@@ -75,7 +75,7 @@ def _write(path: Path, output: Path | None, options: FormatOptions, allowed: Res
 def _is_bare_history(path: Path) -> bool:
     """Returns whether this is a history file outside of sunder's run folders."""
     if path.is_dir():
-        return sources.recorded(path) is not None and not (path / run_files.SETTINGS).is_file()
+        return sources.find_history_file(path) is not None and not (path / run_files.SETTINGS).is_file()
     return path.is_file() and not (path.parent / run_files.SETTINGS).is_file()
 
 

@@ -134,7 +134,7 @@ def repeat_with_mutant(mutant: str) -> int:
     from sunder.harness.planted_bugs.catalog import MUTANTS
 
     configuration.must_exist("mutant", mutant)
-    with apply.copied(MUTANTS[mutant]) as variant:
+    with apply.copy_with_bug(MUTANTS[mutant]) as variant:
         return wait_for(apply.command(*arguments()), variant.environment(os.environ))
 
 
@@ -312,7 +312,7 @@ def show_plan(settings: Settings) -> int:
     """Prints the faults that a run with these settings would inject."""
 
     assert settings.seed is not None
-    screen.lines(fault_schedule.written(plan_faults(make_test(settings))).rstrip())
+    screen.lines(fault_schedule.format_faults(plan_faults(make_test(settings))).rstrip())
     screen.note(f"seed {settings.seed}; nothing was run")
     return exits.VALID
 

@@ -47,7 +47,7 @@ class WrongAnswer(UsageError):
         self.shown = shown
 
 
-def checked(method: str, arguments: Sequence[Any], answer: Any, workload: str = "") -> Any:
+def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: str = "") -> Any:
     """Returns a method's answer as the history records it: plain data, or False if nothing was changed.
 
     Raises WrongAnswer if the method returned something of another type.
@@ -91,7 +91,7 @@ def has_text_for_number(method: str, answer: Any, workload: str) -> bool:
     return any(isinstance(each, str) and not _NUMBER.fullmatch(each) for each in values)
 
 
-def modelled(method: str, arguments: Sequence[Any], answer: Any) -> Any:
+def check_modelled_answer(method: str, arguments: Sequence[Any], answer: Any) -> Any:
     """Checks the answer of a method that a user's model describes. Any plain data is allowed, and the history records it
     unchanged.
     """

@@ -49,7 +49,7 @@ class Backup(Fault):
     affects = "processes"
 
     async def inject(self, cluster: Cluster, node: Node) -> str:
-        marker, empty, saved = await _marked(cluster)
+        marker, empty, saved = await _write_marker(cluster)
         content = await cluster.change(cluster.database.back_up)
         if content is None:
             raise ValueError("`back_up` returned nothing: return the backup, or the name of its file")
@@ -74,7 +74,7 @@ class Backup(Fault):
         cluster.restored.append(taken)
 
 
-async def _marked(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
+async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
     """Writes a new marker. Returns it with its answers before and after this write, or None if no write succeeds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(MARK_S):
@@ -119,7 +119,7 @@ async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
             return ""
         return "saved" if found == taken.saved else "empty" if found == taken.empty else "changed"
 
-    async def marked(taken: Taken) -> Marked:
+    async def await_marker(taken: Taken) -> Marked:
         while True:
             states = await concurrently(state(taken, node) for node in nodes)
             if taken.marker is not None:
@@ -129,4 +129,4 @@ async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
                 return Marked(taken.marker.key if taken.marker else "", taken.changed is not None, shown)
             await asyncio.sleep(5 * POLL_S)
 
-    return [await marked(taken) for taken in cluster.restored]
+    return [await await_marker(taken) for taken in cluster.restored]

@@ -154,7 +154,7 @@ class Cluster:
         first = test.concurrency * (workloads.index(workload) if workload in workloads else 0)
         return DriverConnection(
             self.client if number is None else self.world.host(self.client),
-            (lambda _: find(node)) if share == "none" else self.followed,
+            (lambda _: find(node)) if share == "none" else self.choose_leader_node,
             partial(self.world.transport, client=process),
             workload=workload,
             drained=self._drained,
@@ -233,7 +233,7 @@ class Cluster:
         leader = self.leader
         return leader is not None and leader.name != name and name not in self._late
 
-    def followed(self, current: Node | None) -> Node | None:
+    def choose_leader_node(self, current: Node | None) -> Node | None:
         """Returns the node that a client should use if it follows the leader. `current` is the node that the client uses now.
 
         Like the drivers of most databases, the client stays on its node as long as this node says that it is the

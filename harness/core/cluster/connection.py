@@ -19,7 +19,12 @@ from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.answers import WrongAnswer, checked, has_text_for_number, modelled
+from sunder.harness.core.cluster.answers import (
+    WrongAnswer,
+    check_answer,
+    check_modelled_answer,
+    has_text_for_number,
+)
 from sunder.harness.core.properties import Property, Violated
 from sunder.harness.core.transport import Transport
 from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
@@ -99,7 +104,7 @@ class DriverConnection:
     async def leader(self) -> bool | str | None:
         """Returns the answer of the client's method `leader`. Raises UsageError if its code is wrong."""
         try:
-            return checked("leader", (), await self._ask("leader"))
+            return check_answer("leader", (), await self._ask("leader"))
         except Indefinite as problem:
             self._check_code("leader", problem)
             raise
@@ -126,7 +131,7 @@ class DriverConnection:
         arguments = [key, *(each for each in (value,) if each is not None)]
         if self._workload in MODELS:  # the user's model defines these operations and their results
             sent = with_suffix("", arguments, self._suffix)
-            return modelled(f, sent, await self._ask(f, *sent))
+            return check_modelled_answer(f, sent, await self._ask(f, *sent))
         if hasattr(self._kind, "perform"):
             return await self._pass_on(f, key, value)
         match f:
@@ -162,7 +167,8 @@ class DriverConnection:
         answer = await self._ask("perform", f, key, value)
         if answer is False:
             raise Definite(f"`perform` {UNCHANGED}")
-        if f == "get" and not isinstance(answer, list):
+        is_list = isinstance(answer, list)
+        if f == "get" and not is_list:
             raise UsageError(
                 f"`perform` returned {answer!r} for `get`, but should return a list with the value, or []"
             )
@@ -194,7 +200,7 @@ class DriverConnection:
     def _read_answer(self, method: str, sent: Sequence[Any], returned: Any) -> Any:
         """Returns an answer as the history records it. Raises UsageError if the client's code is wrong."""
         try:
-            answer = checked(method, sent, returned, self._workload)
+            answer = check_answer(method, sent, returned, self._workload)
         except WrongAnswer as problem:
             # If the method has worked before, the database caused this answer, not a mistake in the client's code.
             if method not in self._understood:
@@ -214,7 +220,7 @@ class DriverConnection:
 
     async def _ask(self, method: str, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
-        client = await self._opened()
+        client = await self._open_client()
         client.hold_seconds = self.hold_ns / 1e9
         first, self._asked = None if client is self._asked else sockets.Call.begin(), client
         try:
@@ -251,7 +257,7 @@ class DriverConnection:
         Raises UsageError if the client's own code is wrong, since waiting would not help.
         """
         try:
-            await self._opened()
+            await self._open_client()
         except Definite as problem:
             self._check_code("open", problem)
             return str(problem)
@@ -324,7 +330,7 @@ class DriverConnection:
         if self._closing is not None:
             await asyncio.wait([self._closing], timeout=CLOSE_S)
 
-    async def _opened(self) -> Client:
+    async def _open_client(self) -> Client:
         node = self._choose(self._connected) or await self._await_node()
         if self._client is None or node != self._connected:
             self.close()

@@ -90,7 +90,7 @@ class Formation:
             sockets.begin(self.cluster.nodes)
             self.first = await self.prove()
 
-    async def formed(self) -> bool:
+    async def has_formed(self) -> bool:
         try:
             async with asyncio.timeout(self.database.restart_seconds):
                 formed = bool(await self.cluster.call(self.database.formed))
@@ -112,7 +112,7 @@ class Formation:
         early, end = math.inf if self.database.defines("formed") else clock.time() + UNFORMED_SECONDS, 0.0
         is_set_up, failed = False, ""
         while True:
-            formed = await self.formed()
+            formed = await self.has_formed()
             if formed and not end:
                 end, failed = clock.time() + SET_UP_SECONDS, ""
             if not is_set_up and (formed or clock.time() > early):
@@ -191,7 +191,7 @@ class Formation:
                 seconds,
                 "",
                 read_only,
-                self._unreached(),
+                self._find_unreached_nodes(),
                 self.cluster.following,
             )
         return Formed(unmarked=why, unanswered=failed)
@@ -219,8 +219,8 @@ class Formation:
             return node, str(problem)
         return node, ""
 
-    def _unreached(self) -> tuple[str, ...]:
-        return () if self.cluster.test.world.has_service else sockets.unreached(self.cluster.nodes)
+    def _find_unreached_nodes(self) -> tuple[str, ...]:
+        return () if self.cluster.test.world.has_service else sockets.find_unreached_nodes(self.cluster.nodes)
 
     async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
         """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.

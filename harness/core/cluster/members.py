@@ -42,7 +42,7 @@ class Members:
 
     async def inject(self, fault: RingFault) -> Evidence:
         """Makes a membership change. It is verified if the database accepts it, and if a joining node serves clients."""
-        before, injected_ns, problems = self._shown(), self._cluster.world.now_ns(), list[str]()
+        before, injected_ns, problems = self._describe_ring(), self._cluster.world.now_ns(), list[str]()
         # Without a majority, do not even try, because this would delay the heal that starts the other members.
         if await self._lacks_majority(fault):
             problems.append(TOO_FEW)
@@ -51,7 +51,7 @@ class Members:
                 await change
             except Exception as refused:
                 problems.append(describe(refused))
-        mechanism, after = f"`leave` and `join` of {type(self._database).__name__}", self._shown()
+        mechanism, after = f"`leave` and `join` of {type(self._database).__name__}", self._describe_ring()
         if problems:
             after["refused" if after == before else "failed"] = "; ".join(problems)
         elif not self._is_confirmed and not isinstance(fault, SettleRing):
@@ -92,7 +92,7 @@ class Members:
             await self._leave(node)
         await self._join(node)
 
-    def _shown(self) -> dict[str, object]:
+    def _describe_ring(self) -> dict[str, object]:
         ring = {"epoch": self._changes, "phase": "changing" if self._stages else "settled"}
         return {
             node: {**ring, "member": self._stages.get(node) in (None, "leaving")}

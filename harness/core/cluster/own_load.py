@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError, unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.core.client import METHODS, Client, describe
 from sunder.history.generator import (
     MS,
@@ -41,7 +41,7 @@ class Now(NamedTuple):
     """The number of operations so far."""
 
 
-def shaped(
+def shape_load(
     workload: Workload, options: Options, client: Client, faults: Callable[[], Iterable[str]]
 ) -> Generator:
     """Returns the generator of a workload, with the operations that the client's `load` asks for.
@@ -54,9 +54,9 @@ def shaped(
     asked = {ask.f for ask in islice(sequence(workload.generator(options), draws(0)), SAMPLE)}
     known = {METHODS.get(f, f): f for f in asked} | {f: f for f in asked}
 
-    def named(name: Any) -> str:
+    def resolve_name(name: Any) -> str:
         if name not in known:
-            raise unknown(f"operation of {workload.name} in `load`", name, known)
+            raise refuse_unknown(f"operation of {workload.name} in `load`", name, known)
         return known[name]
 
     def choose(ctx: Context, number: int) -> str | Ask | Pending:
@@ -64,24 +64,24 @@ def shaped(
         try:
             found = load(now) if callable(load) else load
             if isinstance(found, dict):
-                found = _drawn(cast("dict[str, int]", found), ctx.draw("load", number))
+                found = _draw_name(cast("dict[str, int]", found), ctx.draw("load", number))
         except Exception as problem:
             raise UsageError(f"`load` cannot work: {describe(problem)}") from problem
         if found is None:
             return Pending(ctx.time + REST_NS, steady=True)
         if isinstance(found, str):
-            return named(found)
+            return resolve_name(found)
         operation = list(cast("tuple[Any, ...]", found)) if isinstance(found, tuple) else []
         if len(operation) not in (2, 3):
             raise UsageError(
                 f"`load` returned {found!r}, but should return the name of an operation, a dict with shares such as "
                 '{"read": 3, "write": 1}, an operation such as ("write", "k1", 5), or None to wait'
             )
-        return Ask(named(operation[0]), *operation[1:])
+        return Ask(resolve_name(operation[0]), *operation[1:])
 
     if isinstance(load, dict):
         for name in cast("dict[str, int]", load):
-            named(name)
+            resolve_name(name)
     return choose_operations(generator, choose, _expecting)
 
 
@@ -94,7 +94,7 @@ def _expecting(ask: Ask, write: Ask | None) -> Ask:
             return ask
 
 
-def _drawn(shares: dict[str, int], bits: int) -> str | None:
+def _draw_name(shares: dict[str, int], bits: int) -> str | None:
     """Chooses a name with a probability in proportion to its share. Returns None if there are no shares."""
     total = sum(shares.values())
     if not total:

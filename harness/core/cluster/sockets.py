@@ -133,7 +133,7 @@ def summarize() -> Connections:
     return Connections(bool(is_direct) and all(is_direct), _traffic.unsent)
 
 
-def unreached(nodes: Iterable[Node]) -> tuple[str, ...]:
+def find_unreached_nodes(nodes: Iterable[Node]) -> tuple[str, ...]:
     """Returns the nodes to which no client has connected, although clients were seen to connect to the database's port."""
     nodes = [*nodes]
     seen = {

@@ -200,7 +200,7 @@ class _Log:
 
     def _report(self, first: int, unused: int) -> _Report | None:
         """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
-        parts = _unwrapped(self._lines[first])
+        parts = _unwrap_line(self._lines[first])
         text = next(filter(self._kind, parts), "")
         kind = self._kind(text)
         if _is_fatal(self._lines[first]):
@@ -213,7 +213,7 @@ class _Log:
             if any(map(_GOROUTINE.search, lines)):
                 return _Report("crash", next(filter(_GO_ALARM.search, parts)), lines, first, end)
         if kind is None and any(map(_GO_PANICKED.search, parts)):
-            return self._recovered(first, unused)
+            return self._find_panic_report(first, unused)
         if kind is None:
             return None
         if kind in ("disk", "exception"):
@@ -244,11 +244,11 @@ class _Log:
 
         A program may announce one crash several times before its stack trace. These lines belong to one report.
         """
-        lines = _unwrapped(self._lines[first])
+        lines = _unwrap_line(self._lines[first])
         kept, end = len(lines), first + 1
         has_frames = any(stack_traces.frame_at(lines, i) for i in range(kept))
         for number in range(first + 1, min(len(self._lines), first + REPORT_LINES_MAX)):
-            parts = _unwrapped(self._lines[number])
+            parts = _unwrap_line(self._lines[number])
             kind = self._kind(parts[0])
             is_alarm = kind not in (None, "exception")
             if is_alarm and not _continues(lines, parts[0], kind, has_frames):
@@ -269,13 +269,13 @@ class _Log:
                 kept, end = len(lines), number + 1
         return lines[:kept], end
 
-    def _recovered(self, panicked: int, unused: int) -> _Report | None:
+    def _find_panic_report(self, panicked: int, unused: int) -> _Report | None:
         """Returns the report around the frame of a panic in a Go trace."""
         earlier = range(panicked, max(unused, panicked - TRACE_LINES_MAX) - 1, -1)
         first = next(
-            (i for i in earlier if any(map(_GOROUTINE.search, _unwrapped(self._lines[i])))), panicked
+            (i for i in earlier if any(map(_GOROUTINE.search, _unwrap_line(self._lines[i])))), panicked
         )
-        if first > unused and _GOROUTINE.match(_unwrapped(self._lines[first])[0]):
+        if first > unused and _GOROUTINE.match(_unwrap_line(self._lines[first])[0]):
             first -= 1  # the message is above the trace
         lines, end = self._block(first)
         is_frame = any(
@@ -289,7 +289,7 @@ class _Log:
         lines: list[str] = []
         text, end = "", first + 1
         for number in range(first, min(len(self._lines), first + REPORT_LINES_MAX)):
-            for part in _unwrapped(self._lines[number]):
+            for part in _unwrap_line(self._lines[number]):
                 if _CHAINED.search(part):
                     lines, text = [], ""
                 elif text and part.strip():
@@ -327,13 +327,13 @@ class _Log:
         while end and not self._lines[end - 1].strip():
             end -= 1
         for first in range(end - 1, max(0, end - REPORT_LINES_MAX) - 1, -1):
-            text = _unwrapped(self._lines[first])[0]
+            text = _unwrap_line(self._lines[first])[0]
             if TRACEBACK in text and (report := self._traceback(first, is_thread=False)):
                 if report.end >= end - 2:
                     return report._replace(kind="last")
                 break
         start = max(0, end - LAST_LINES)
-        lines = [_unwrapped(line)[0] for line in self._lines[start:end]]
+        lines = [_unwrap_line(line)[0] for line in self._lines[start:end]]
         told = [i for i in range(len(lines)) if lines[i].strip() and not stack_traces.frame_at(lines, i)]
         chosen = [i for i in told if _ERROR.search(lines[i])] or told
         return _Report("last", lines[chosen[-1]], lines, start + chosen[-1], end) if chosen else None
@@ -367,17 +367,17 @@ class _Log:
     def match(self, report: _Report) -> Match:
         at_ns, between_ns = self._time(report.first)
         if report.kind == "exception":
-            return Match(report.first + 1, report.kind, _told(report.text), at_ns, between_ns)
+            return Match(report.first + 1, report.kind, _clean_text(report.text), at_ns, between_ns)
         frames = stack_traces.own_frames(report.lines, is_race=report.kind == "race")
-        trace = [_told(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
+        trace = [_clean_text(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
         return Match(
             report.first + 1,
             report.kind,
-            _told(report.text.strip()),
+            _clean_text(report.text.strip()),
             at_ns,
             between_ns,
-            where=_told(", ".join(map(str, frames))),
-            origin=_told(", ".join(dict.fromkeys(frame.name for frame in frames))),
+            where=_clean_text(", ".join(map(str, frames))),
+            origin=_clean_text(", ".join(dict.fromkeys(frame.name for frame in frames))),
             trace=tuple(trace) if len(trace) > 1 else (),
         )
 
@@ -443,10 +443,10 @@ def _is_fatal(line: str) -> bool:
     return str(fields.get("level")).lower() in ("panic", "dpanic", "fatal") and not is_of_session
 
 
-def _unwrapped(line: str) -> list[str]:
+def _unwrap_line(line: str) -> list[str]:
     """Returns a line without its time and its prefix. A line in JSON may contain several lines.
 
-    >>> _unwrapped('db-1 | {"level": "panic", "msg": "no leader", "stacktrace": "main.f\\\\n\\\\tmain.go:3"}')
+    >>> _unwrap_line('db-1 | {"level": "panic", "msg": "no leader", "stacktrace": "main.f\\\\n\\\\tmain.go:3"}')
     ['no leader', 'main.f', '\\tmain.go:3']
     """
     line = _COLOR.sub("", line).rstrip()
@@ -471,7 +471,7 @@ def _bare(line: str) -> str:
     return line
 
 
-def _told(text: str) -> str:
+def _clean_text(text: str) -> str:
     """Removes memory addresses, which differ from run to run, and cuts off long text."""
     text = "".join(each for each in _ADDRESS.sub("0x…", text.rstrip()) if each.isprintable())
     return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 1]}…"
@@ -522,9 +522,9 @@ def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict
             at = said.location or _Location()
             frame = stack_traces.Frame(at.function, at.file, str(at.begin_line))
             details = f" {msgspec.json.encode(said.details).decode()}" if said.details else ""
-            text = _told(f"{'reached' if is_reach else 'not true'}: {said.message}{details}")
-            where, between_ns = _told(str(frame)) if at.file else "", (earliest_ns, latest_ns)
-            match = Match(0, "assertion", text, latest_ns, between_ns, where, _told(said.message))
+            text = _clean_text(f"{'reached' if is_reach else 'not true'}: {said.message}{details}")
+            where, between_ns = _clean_text(str(frame)) if at.file else "", (earliest_ns, latest_ns)
+            match = Match(0, "assertion", text, latest_ns, between_ns, where, _clean_text(said.message))
             failed.setdefault((said.message, latest_ns), match)
     return [*failed.values()], sometimes
 

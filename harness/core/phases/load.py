@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 
 from sunder.harness.core import guarantees
-from sunder.harness.core.cluster.own_load import shaped
+from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
@@ -99,7 +99,7 @@ class Load:
         test, options = self._test, self._test.workload_options
         if guarantees.needs_short_lived_keys(test.database, test.workload):
             options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
-        return shaped(
+        return shape_load(
             test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families
         )
 

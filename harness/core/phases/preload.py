@@ -43,7 +43,7 @@ async def preload(session: Session) -> None:
 
     async def write(connection: Connection, numbers: Iterator[int]) -> None:
         for number in numbers:
-            await _written(session, connection, KEY.format(number), _value(session.test.seed, number))
+            await _write_key(session, connection, KEY.format(number), _value(session.test.seed, number))
             if session.progress is not None:
                 done = f"preload {number * VALUE_BYTES // MB} of {test.preload_mb} MB"
                 session.progress(Progress(phase=done, seconds=world.now_ns() / 1e9, total_seconds=0))
@@ -58,7 +58,7 @@ async def preload(session: Session) -> None:
     await world.start()  # the nodes are already running, so this only sets the clock to zero
 
 
-async def _written(session: Session, connection: Connection, key: str, value: str) -> None:
+async def _write_key(session: Session, connection: Connection, key: str, value: str) -> None:
     error = ""
     for _ in range(ATTEMPTS_MAX):
         try:

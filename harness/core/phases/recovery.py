@@ -72,7 +72,7 @@ async def _wait_for_nodes(session: Session) -> str:
         await world.sleep(OBSERVE_EVERY_NS)
         absent = await world.absent()
         late = {node for node, reason in absent.items() if reason != EXITED}
-        formed = await session.cluster.formation.formed()
+        formed = await session.cluster.formation.has_formed()
         if formed and uses_new_key and not new_key and not late:
             new_key = await _use_new_key(session)
         recovered = formed and not late and await session.inspector.is_settled()

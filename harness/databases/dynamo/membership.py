@@ -82,8 +82,8 @@ class RingOperator:
         after = await self._rings()
         newest = max((r["epoch"] for r in after.values()), default=0)
         rose = newest > max((r["epoch"] for r in before.values()), default=0)
-        seen = _shown(after) | ({"refused": refusal} if refusal else {})
-        return self._evidence(accepted and rose, injected_ns, _shown(before), seen)
+        seen = _describe_rings(after) | ({"refused": refusal} if refusal else {})
+        return self._evidence(accepted and rose, injected_ns, _describe_rings(before), seen)
 
     async def _settle(self) -> Evidence:
         """Starts dead nodes, then waits until all nodes have the same ring and no change is in progress."""
@@ -100,7 +100,7 @@ class RingOperator:
             )
             if not settled:
                 await self._world.sleep(LOOK_EVERY_NS)
-        return self._evidence(settled, injected_ns, _shown(before), _shown(after))
+        return self._evidence(settled, injected_ns, _describe_rings(before), _describe_rings(after))
 
     def _evidence(
         self, verified: bool, injected_ns: int, before: dict[str, object], after: dict[str, object]
@@ -128,7 +128,7 @@ class RingOperator:
         return status, msgspec.json.decode(content)
 
 
-def _shown(rings: dict[str, Ring]) -> dict[str, object]:
+def _describe_rings(rings: dict[str, Ring]) -> dict[str, object]:
     """Returns the parts of each node's ring that are recorded as evidence.
 
     `homes` is the number of token ranges of which the node is a home replica.

@@ -40,7 +40,7 @@ class Constant(NamedTuple):
     low: int
     high: int
 
-    def drawn(self, draws: Draws) -> int:
+    def draw_value(self, draws: Draws) -> int:
         """Returns the constant's value for one seed: usually the default, otherwise a value from `low` to `high`."""
         if not draws.one_in(CHANGED_ONE_IN, "changed", self.name):
             return self.default
@@ -85,7 +85,8 @@ def draw_constants(seed: int) -> dict[str, int]:
     """Returns the constants that this seed changes."""
     draws = Draws(seed, "constants")
     values = {
-        name: max(constant.drawn(draws), DRAWN_MIN.get(name, 0)) for name, constant in constants().items()
+        name: max(constant.draw_value(draws), DRAWN_MIN.get(name, 0))
+        for name, constant in constants().items()
     }
     return {name: value for name, value in values.items() if value != constants()[name].default}
 

@@ -100,7 +100,7 @@ def call(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
     The time limits of the SDK are not enough, because it turns them off when it reads the output of a command.
     """
     with limited_answers():
-        return limits.limited(limit_s, function, *arguments)
+        return limits.call_with_limit(limit_s, function, *arguments)
 
 
 async def call_async(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:

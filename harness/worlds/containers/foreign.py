@@ -220,7 +220,7 @@ class ForeignContainers(Containers):
     def release(self) -> None:
         guards, self._guards = self._guards, []
         if guards:
-            ended = [limits.started(end_guard, *each) for each in guards]
+            ended = [limits.start_thread(end_guard, *each) for each in guards]
             done, _ = wait(ended, RESTORE_S)
             self._has_faults = len(done) < len(ended) or not all(each.result() for each in ended)
         super().release()

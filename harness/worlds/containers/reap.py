@@ -87,7 +87,7 @@ def remove(
         # Networks and volumes can be removed only after their containers.
         for of_containers in (True, False):
             parts = [part for part in found if (part.kind == "container") == of_containers]
-            removals = [limits.started(_remove, client, part, has_faults) for part in parts]
+            removals = [limits.start_thread(_remove, client, part, has_faults) for part in parts]
             wait(removals, max(0.0, deadline - time.monotonic()))
     return found
 

@@ -139,7 +139,7 @@ def on_each(hosts: Collection[Host], work: Callable[[HostShell], Awaitable[T]]) 
         except NodeProblem as trouble:
             return trouble
 
-    working = [limits.started(attempt, host) for host in hosts]
+    working = [limits.start_thread(attempt, host) for host in hosts]
     wait(working, WORK_S)
     return [
         each.result() if each.done() else NodeProblem(f"{host.called} was not ready within {WORK_S:g} s")

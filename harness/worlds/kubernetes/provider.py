@@ -178,7 +178,9 @@ class Pods(Provider):
         if self._objects:
             self._objects.ended.set()
         try:
-            if limits.limited(2 * HEAL_S, self._helpers.end) and (not self._objects or self._objects.end()):
+            if limits.call_with_limit(2 * HEAL_S, self._helpers.end) and (
+                not self._objects or self._objects.end()
+            ):
                 return
             problem = "they still run"
         except (NodeProblem, TimeoutError) as trouble:

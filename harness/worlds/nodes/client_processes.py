@@ -103,7 +103,7 @@ class ClientProcesses:
         self._pids.setdefault(number % self._concurrency, set()).add(pid)
         return pid, _pipe(ours)
 
-    def ended(self, number: int, pid: int) -> None:
+    def forget_process(self, number: int, pid: int) -> None:
         """Forgets a process that has exited."""
         self._pids[number % self._concurrency].discard(pid)
 
@@ -169,7 +169,7 @@ class _Remote(Client):
             pass
         finally:
             self._pipe.close()
-            self.processes.ended(self.number, self._pid)
+            self.processes.forget_process(self.number, self._pid)
 
     def call(self, method: str, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the user's client."""

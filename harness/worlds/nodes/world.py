@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.common import scratch
-from sunder.harness.common.errors import unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
@@ -99,7 +99,7 @@ class RealWorld(World):
         if known is None:
             return f"{database.name} has no option `version` in its class: add --option upgrade_to=FOLDER instead"
         choices = [str(each) for each in known.form.choices]
-        return "" if version in choices else str(unknown("version", version, choices))
+        return "" if version in choices else str(refuse_unknown("version", version, choices))
 
 
 def has_program(database: Database) -> bool:

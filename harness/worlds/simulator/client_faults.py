@@ -34,7 +34,7 @@ class ClientFaults:
 
     async def inject(self, fault: ClientFault | ClientLinkFault) -> Evidence:
         """Injects a fault. The fault is verified if it changes the state of a connected client, or cuts off a node."""
-        before, now_ns = self._shown(), self.world.now_ns()
+        before, now_ns = self._describe_clients(), self.world.now_ns()
         match fault:
             case PauseClients(clients):
                 for number in clients:
@@ -51,7 +51,7 @@ class ClientFaults:
                     self._resume(number)
             case _:
                 self.cut_off = ()
-        after = self._shown()
+        after = self._describe_clients()
         verified = after != before or not isinstance(fault, PauseClients | KillClients | CutOffClients)
         return Evidence(verified, "the connections of clients", now_ns, now_ns, before, after)
 
@@ -59,7 +59,7 @@ class ClientFaults:
         if number in self.paused:
             self.paused.pop(number).set_result(None)
 
-    def _shown(self) -> dict[str, object]:
+    def _describe_clients(self) -> dict[str, object]:
         clients = {f"client {number}": self._state(number) for number in sorted(self._connected)}
         return {**clients, **dict.fromkeys(self.cut_off, "cut off from clients")}
 

@@ -157,12 +157,12 @@ def wake_leader_first() -> None:
     their leader is gone.
     """
 
-    def used(node: Path) -> int:
+    def read_cpu_use(node: Path) -> int:
         return int(node.read_text().split()[1])
 
-    nodes = {node: used(node) for node in Path("/sys/fs/cgroup/docker").glob("*/cpu.stat")}
+    nodes = {node: read_cpu_use(node) for node in Path("/sys/fs/cgroup/docker").glob("*/cpu.stat")}
     time.sleep(1)
-    busiest = max(nodes, key=lambda node: used(node) - nodes[node])
+    busiest = max(nodes, key=lambda node: read_cpu_use(node) - nodes[node])
     for node in nodes.keys() - {busiest}:
         for thread in node.with_name("cgroup.threads").read_text().split():
             Path(f"/proc/{thread}/timerslack_ns").write_text("200000000")

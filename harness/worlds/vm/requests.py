@@ -84,7 +84,7 @@ def record_in_emulated_machine(
 
     settings = make_settings(test)
     requests = _requests(settings, test.schedule, lean=test.lean)
-    packed = saved.answer(*_prepared(settings), requests, tell, screen.note, folder)
+    packed = saved.answer(*_prepare_content(settings), requests, tell, screen.note, folder)
     answer: Answer = msgspec.msgpack.decode(zlib.decompress(packed), type=Answer)
     if isinstance(answer, str):
         raise UsageError(answer)
@@ -99,16 +99,16 @@ def shell(test: Test, until_seconds: float) -> None:
     settings = make_settings(test)
     shell = msgspec.msgpack.encode(Continuation(seed=None))
     requests = [*_requests(settings, test.schedule, until_seconds), shell]
-    saved.shell(*_prepared(settings), requests, screen.note)
+    saved.shell(*_prepare_content(settings), requests, screen.note)
 
 
 def prepare(test: Test, until_seconds: float) -> None:
     """Saves the state of the machine at this time of a run, so that all branches can start from it."""
     settings = make_settings(test)
-    saved.prepare_machine(*_prepared(settings), _requests(settings, None, until_seconds), screen.note)
+    saved.prepare_machine(*_prepare_content(settings), _requests(settings, None, until_seconds), screen.note)
 
 
-def _prepared(settings: Settings) -> tuple[Content, bytes]:
+def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
     """Returns what the machine must contain, and a description of how to start the nodes.
 
     The description leaves out settings that affect only the test itself.
@@ -119,7 +119,7 @@ def _prepared(settings: Settings) -> tuple[Content, bytes]:
     test = make_test(settings)
     system, world = test.database, test.world
     assert isinstance(world, ContainerWorld), world
-    own = {*plugins.files(), *(own_files.named(plugins.watch_nodes(test)[0], names) if names else ())}
+    own = {*plugins.files(), *(own_files.name_files(plugins.watch_nodes(test)[0], names) if names else ())}
     image, project, ids, mounted = "", None, {}, {}
     if world.uses_images(system):
         project = world.read_project(system)
