@@ -201,6 +201,11 @@ class CrashGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     """The user's own faults that affect processes. Their commands may shut a node down."""
 
 
+class DigestsGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    seconds_max: Annotated[float, msgspec.Meta(gt=0)] = 30.0
+    """How long the digest of a member may stand still while it differs from that of another member."""
+
+
 class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seconds_max: Annotated[float, msgspec.Meta(gt=0)]
     """The maximum time without service after a fault."""
@@ -233,6 +238,7 @@ GUARANTEE_TYPES: dict[str, Any] = {
     "crashes": bool | CrashGuarantee,
     "properties": PropertiesGuarantee,
     "formation": bool,
+    "digests": bool | DigestsGuarantee,
     "preload": bool,
 }
 """Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""

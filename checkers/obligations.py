@@ -69,7 +69,7 @@ KINDS = {
 }
 """The obligations that are not named after a checker, each with the checker that proves it and with its claim."""
 
-NEED_RECOVERY = ("availability", "outages", "convergence")
+NEED_RECOVERY = ("availability", "outages", "convergence", "digests")
 """The guarantees that hold only if all faults end. A fault that sunder could not heal may break them."""
 
 ALARMS = ("crashes", "logs")

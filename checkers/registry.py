@@ -22,7 +22,7 @@ FOLDERS = {
     "dynamo": "siblings convergence durability invariants",
     "collections": "set_full cart counter queue partitioned_log unique_ids",
     "transactions": "bank write_skew",
-    "health": "availability outages logs crashes properties formation preload faults restore",
+    "health": "availability outages logs crashes properties formation digests preload faults restore",
 }
 """The checkers in each folder."""
 
@@ -67,6 +67,7 @@ OF_EVERY_SYSTEM = (
     "crashes",
     "properties",
     "formation",
+    "digests",
     "preload",
     "faults",
     "restore",
@@ -103,6 +104,7 @@ GUARANTEES = {
     "crashes": "no node exits unless sunder stops it, and every node comes back",
     "properties": "the properties that you have defined hold at every moment",
     "formation": "the nodes form one cluster before the first fault",
+    "digests": "all members report the same digest of their data at the end",
     "preload": "the data that was there before the test survives it",
     "faults": "every requested fault has an effect, and ends when it is healed",
     "restore": "a restore brings back the data of the backup",

@@ -101,6 +101,7 @@ _OBSERVED = {
     "replica": _event(dict[str, Ids], _Looked),
     "hints": _event(list[tuple[str, Scalar, Ids]], _Looked),
     "digest": _event(dict[str, str], _Looked),
+    "member-digest": _event(dict[str, Scalar], _Looked),
     "exchanged": _event(int, _Looked),
     "homes": _event(dict[str, list[str]], _Looked),
     "quorums": _event(dict[str, int], _Looked),

@@ -120,6 +120,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{answer}"
         case "agreement":
             return f"{answer['differing']} of {answer['keys']} keys differ"
+        case "member-digest":
+            return ", ".join(f"{name} {value}" for name, value in answer.items()) or "no digest"
         case "invariant":
             return "; ".join(f"{node}: {held}" for node, held in answer["stored"].items()) or answer["why"]
         case "dequeue" | "drain" | "generate" | "poll" | "balances" | "answer":

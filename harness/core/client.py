@@ -59,6 +59,7 @@ class Client:
         watch(key, position)       returns [position, value] for all changes of the key after this position
         generate()                 returns a new id
         leader()                   returns whether this node leads, or the name or address of the leader
+        digest()                   returns a digest of this node's own copy of the data, or [position, digest]
 
     If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
     argument with the name `context`. If the methods have the keywords `r`, `pr`, `w`, `pw` or `ttl_seconds`, they also get
@@ -189,7 +190,12 @@ def takes(client: type[Client], method: str, argument: str) -> bool:
 
 def has_leader(client: type[Client]) -> bool:
     """Whether clients can say which node leads."""
-    return callable(getattr(client, "leader", None))
+    return has_method(client, "leader")
+
+
+def has_method(client: type[Client], name: str) -> bool:
+    """Whether the client has this method. A derived class can remove one by setting it to None."""
+    return callable(getattr(client, name, None))
 
 
 def describe(problem: BaseException) -> str:

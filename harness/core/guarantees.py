@@ -21,7 +21,7 @@ from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.common.errors import duration_seconds
-from sunder.harness.core.client import takes
+from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.properties import properties_of
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads.several import Several, parts_of
@@ -61,6 +61,8 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
     always = {"availability": True, **of_nodes(database, test.families)}
     if database.read_every_node or not (test.world.simulated or database.defines("inspector")):
         always["formation"] = True
+    if compares_digests(database):
+        always["digests"] = {"seconds_max": test.recovery_time_seconds}
     return declared | {name: each for name, each in always.items() if not declared.get(name)}
 
 
@@ -144,6 +146,11 @@ def compares_replicas(database: Database, workload: Workload) -> bool:
     """Whether all keys are read through every node after the heal, until the replicas agree."""
     parts = parts_of(workload) if database.read_every_node else ()
     return any(part.name not in MODELS and part.final_f in WHOLE_READS for part in parts)
+
+
+def compares_digests(database: Database) -> bool:
+    """Whether the members are compared by the client's method `digest` after the recovery."""
+    return has_method(database.client_type(), "digest") and database.test.world.nodes > 1
 
 
 def _convergence(

@@ -11,6 +11,7 @@ from time import perf_counter
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.phases.comparison import compare_digests, record_first_digest
 from sunder.harness.core.phases.final_reads import read_final_state, read_restored_markers
 from sunder.harness.core.phases.load import Load
 from sunder.harness.core.phases.observation import Observation, record_formation, record_formation_again
@@ -53,6 +54,7 @@ async def run_phases(session: Session) -> None:
     observation = Observation(session, load)  # records the state of the nodes in the background
     async with session.running_nodes():
         await preload(session)
+        await record_first_digest(session)
 
         # Clients send operations, and the nemesis injects the planned faults. Even now, the guarantees must hold.
         session.recorder.begin("safety")
@@ -72,8 +74,9 @@ async def run_phases(session: Session) -> None:
         new_key = await recover(session)
         await observation.stop()
 
-        # Clients read every key.
+        # The members report digests of their data, and clients read every key.
         session.recorder.begin("final")
+        await compare_digests(session)
         for part in session.parts():
             await read_final_state(part, new_key)
         await read_restored_markers(session)

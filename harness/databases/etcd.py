@@ -7,6 +7,7 @@ from base64 import b64decode, b64encode
 from http.client import HTTPConnection
 
 import sunder
+from sunder.harness.databases import _grpc
 
 CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
@@ -153,6 +154,13 @@ class Client(sunder.Client):
     def leader(self):
         status = self.ask("maintenance/status", {})
         return status.get("leader") == status["header"]["member_id"]
+
+    def digest(self):
+        # The hash covers all revisions since the last compaction, so it shows even a write that was later replaced.
+        # Before etcd 3.6, the HTTP gateway cannot ask for it.
+        answer = _grpc.call(self.node, "/etcdserverpb.Maintenance/HashKV", self.timeout_seconds)
+        revision, compacted = _grpc.decode(answer[1])[3], max(0, answer.get(3, 0))
+        return revision, f"hash {answer.get(2, 0):08x} (compacted up to {compacted})"
 
     def ask(self, path, request):
         self.http.request("POST", f"/v3/{path}", json.dumps(request))

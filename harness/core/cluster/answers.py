@@ -22,6 +22,10 @@ RETURNS: dict[str, tuple[Any, str]] = {
     "send": (int, "the offset of the record, a whole number"),
     "watch": (list[tuple[int, Value]], "a list of [position, value]"),
     "leader": (bool | str | None, "True if this node leads, or the name or address of the leader"),
+    "digest": (
+        Value | tuple[int, Value | None] | None,
+        "a digest as text or a whole number, or [position, digest]",
+    ),
     "poll": (list[tuple[str, int, Value]], "a list of [partition, offset, record]"),
 }
 """The type that each method must return, and a description of the type for error messages."""
@@ -32,7 +36,7 @@ USUAL = (Any, "numbers, text, lists or dicts")
 SUM = (int, "the sum of all additions, a whole number")
 """What `read` must return for the workload `counter`."""
 
-READS = frozenset({"read", "balances", "poll", "watch"})
+READS = frozenset({"read", "balances", "poll", "watch", "digest"})
 """Methods that only read. All other methods can return False to say that the database changed nothing."""
 
 CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release", "insert"})

@@ -15,6 +15,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
+from sunder.checkers.health.digests import Digest
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
@@ -108,6 +109,17 @@ class DriverConnection:
         except Indefinite as problem:
             self._check_code("leader", problem)
             raise
+
+    async def digest(self) -> Digest:
+        """Returns the answer of the client's method `digest`. Raises UsageError if its code is wrong."""
+        try:
+            answer = await self._ask("digest")
+        except (Definite, Indefinite) as problem:
+            self._check_code("digest", problem)
+            return Digest(error=str(problem))
+        checked: Any = check_answer("digest", (), answer)
+        position, digest = (None, checked) if isinstance(checked, Value | None) else checked
+        return Digest("" if digest is None else str(digest), position)
 
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.

@@ -1,6 +1,7 @@
-"""Reads keys through every node after the heal, until all nodes give the same answers.
+"""Compares the nodes after the heal, until all of them give the same answers.
 
-This measures the convergence time of a user's database (checkers/health/agreement.py). It also gives late writes the time to
+`compare_digests` asks each member for a digest of its own copy (checkers/health/digests.py). `Comparison` reads keys through
+every node. This measures the convergence time of a user's database (checkers/health/agreement.py). It also gives late writes the time to
 arrive, so that the final reads do not report them as lost. The answers may be stale, so the history records them as
 observations of the process PROBE, and not as reads by clients.
 """
@@ -8,17 +9,18 @@ observations of the process PROBE, and not as reads by clients.
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.health.agreement import Round
+from sunder.checkers.health.digests import OBSERVATION, Digest, find_common_digest
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.checkers.verdict import Undecidable
-from sunder.harness.core.guarantees import needs_short_lived_keys
+from sunder.harness.core.guarantees import compares_digests, needs_short_lived_keys
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.session import Session
 from sunder.history.journal import MemoryJournal, read_journal
@@ -42,6 +44,69 @@ CONFIRMATIONS = 2
 CONFIRMATIONS_AFTER_DIFFERENCE = 8
 """The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
 whenever the key differs again."""
+
+
+DIGEST_PAUSE_NS = 250_000_000
+FIRST_DIGEST_ATTEMPTS = 8
+
+
+async def record_first_digest(session: Session) -> None:
+    """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""
+    if not compares_digests(session.database) or session.test.ends_with_clients:
+        return
+    cluster = session.cluster
+
+    async def ask(node: str) -> Digest:
+        async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
+            return await connection.digest()
+
+    for attempts_left in reversed(range(FIRST_DIGEST_ATTEMPTS)):
+        answers = await asyncio.gather(*map(ask, session.world.nodes))
+        if not attempts_left or not all(each.error for each in answers):
+            for node, said in zip(session.world.nodes, answers, strict=True):
+                _record_digest(session, node, said, "before")
+            return
+        await session.world.sleep(DIGEST_PAUSE_NS)
+
+
+async def compare_digests(session: Session) -> None:
+    """Asks all running members for their digests until they agree, or until no answer has changed for the recovery time.
+
+    While answers still change, it waits up to three times as long.
+    """
+    if not compares_digests(session.database):
+        return
+    world, cluster, limit_ns = session.world, session.cluster, session.test.recovery_ns
+    away = {node: f"it was not running ({why})" for node, why in (await world.absent()).items()}
+    away |= dict.fromkeys(sorted(cluster.unusable), "it had left the cluster")
+    for node, why in away.items():
+        _record_digest(session, node, Digest(away=why), "after")
+    answers: dict[str, list[Digest]] = {node: [] for node in world.nodes if node not in away}
+    began_ns = changed_ns = world.now_ns()
+    async with AsyncExitStack() as stack:
+        connections = [
+            await stack.enter_async_context(
+                aclosing(cluster.connection_to(lambda _, node=node: cluster.node(node)))
+            )
+            for node in answers
+        ]
+        while answers:
+            is_last = world.now_ns() > min(changed_ns + limit_ns, began_ns + 3 * limit_ns)
+            latest = await asyncio.gather(*(each.digest() for each in connections))
+            for (node, own), said in zip(answers.items(), latest, strict=True):
+                is_new = not own or (own[-1].digest, own[-1].position) != (said.digest, said.position)
+                if is_new or is_last:
+                    own.append(said)
+                    _record_digest(session, node, said, "after")
+                    changed_ns = world.now_ns()
+            if is_last or find_common_digest(answers):
+                return
+            report_progress(session)
+            await world.sleep(DIGEST_PAUSE_NS)
+
+
+def _record_digest(session: Session, node: str, said: Digest, stage: str) -> None:
+    session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), node=node, stage=stage)
 
 
 def final_keys(session: Session) -> list[str]:

@@ -1,0 +1,168 @@
+"""Checks that all members report the same digest of their data once the clients have stopped.
+
+The harness calls the client's method `digest` on every node: once before the clients start, and repeatedly after the
+recovery (harness/core/phases/comparison.py). It records each answer that differs from the node's previous one, and the
+last answer of each node. A member that only lags gets time: a difference counts only if it stays for the whole limit.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    mark_met,
+    mark_unmet,
+)
+from sunder.history.history import History, Operation
+
+OBSERVATION = "member-digest"
+
+WAIVE = "change the client's method `digest`, or remove it with `digest = None`"
+
+
+class Digest(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a node has answered. It is the value of the observation `member-digest`."""
+
+    digest: str = ""
+    """Empty if the node gave none."""
+    position: int | None = None
+    error: str = ""
+    """Why the node gave no answer."""
+    away: str = ""
+    """Why the node was not asked, for example because it has left the cluster."""
+
+    def __str__(self) -> str:
+        at = "" if self.position is None else f" at position {self.position}"
+        return self.error or self.away or f"{self.digest or 'no digest'}{at}"
+
+
+class _Answer(NamedTuple):
+    op: Operation
+    said: Digest
+
+
+def find_common_digest(answers: Mapping[str, Sequence[Digest]]) -> Digest | None:
+    """Returns a digest that each of these nodes has reported.
+
+    They need not report it at the same time, because some databases change their data even without clients.
+    """
+    first, *others = [*answers.values()] or [()]
+    return next((each for each in reversed(first) if each.digest and all(each in o for o in others)), None)
+
+
+class Digests:
+    name = "digests"
+    rank = ("diverged", "other-position")
+
+    def check(self, history: History) -> Verdict:
+        limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9
+        before: list[Digest] = []
+        after: dict[str, list[_Answer]] = {node: [] for node in history.header.nodes}
+        for op in history.select_observations(OBSERVATION):
+            try:
+                said = msgspec.convert(op.value, Digest)
+            except msgspec.ValidationError as problem:
+                raise Undecidable(f"the digest in event {op.index} is malformed: {problem}") from None
+            if op.meta.get("stage") == "before":
+                before.append(said)
+            else:
+                after.setdefault(str(op.node), []).append(_Answer(op, said))
+        away = {node: own[-1].said.away for node, own in after.items() if own and own[-1].said.away}
+        members = {node: own for node, own in after.items() if node not in away}
+        common = find_common_digest({node: [each.said for each in own] for node, own in members.items()})
+        found = [] if common else [*_find_differences(members, limit_ns)]
+        evidence: dict[str, Any] = {
+            "digests": {node: str(own[-1].said) for node, own in members.items() if own}
+        }
+        return conclude(
+            history,
+            self,
+            found,
+            evidence=evidence,
+            not_judged=[f"the digest of {node}: {why}" for node, why in away.items()],
+            proofs=[_prove_agreement(members, common, before)],
+        )
+
+
+def _find_differences(members: Mapping[str, Sequence[_Answer]], limit_ns: float) -> Iterator[Anomaly]:
+    """Finds the members whose answer has differed from that of another member for the whole limit."""
+    answered = {node: own for node, own in members.items() if own and own[-1].said.digest}
+    since = {node: _find_last_change(own) for node, own in answered.items()}
+    still = {
+        node: own[-1]
+        for node, own in answered.items()
+        if own[-1].op.end_ns - since[node].op.end_ns >= limit_ns
+    }
+    counts = Counter(last.said for last in still.values())
+    usual = max(counts, key=lambda said: (counts[said], said.position or 0), default=None)
+    for node, last in still.items():
+        if last.said != usual:
+            others = [other for other in still if still[other].said == usual]
+            proof = [since[others[0]], still[others[0]]]
+        else:
+            # The other members may never stand still. They prove enough if they were further ahead long ago.
+            proof = [
+                each
+                for other, own in answered.items()
+                for each in own
+                if other not in still
+                and _is_ahead(each.said, last.said)
+                and last.op.end_ns - each.op.end_ns >= limit_ns
+            ][:1]
+            others = [str(each.op.node) for each in proof]
+        if proof:
+            theirs, seconds = proof[0].said, (last.op.end_ns - since[node].op.end_ns) / 1e9
+            kind = "diverged" if theirs.position == last.said.position else "other-position"
+            message = (
+                f"Members differ: {node} reported {last.said}, but {', '.join(others)} reported {theirs}. "
+                f"The answer of {node} did not change for {seconds:.0f} s after the recovery"
+            )
+            steps = [
+                (each.op, f"{each.op.node} reported {each.said}") for each in (since[node], last, *proof)
+            ]
+            yield anomaly(kind, node, message, steps)
+
+
+def _find_last_change(own: Sequence[_Answer]) -> _Answer:
+    """Returns the answer since which a node has always said the same."""
+    return own[max((at + 1 for at, each in enumerate(own) if each.said != own[-1].said), default=0)]
+
+
+def _is_ahead(one: Digest, other: Digest) -> bool:
+    return one.position is not None and other.position is not None and one.position > other.position
+
+
+def _prove_agreement(
+    members: Mapping[str, Sequence[_Answer]], common: Digest | None, before: Sequence[Digest]
+) -> Proof:
+    names, earlier = ", ".join(members), {each.digest for each in before if not each.error}
+    silent = [node for node, own in members.items() if not own or not own[-1].said.digest]
+    if not any(members.values()):
+        reason = "no member was asked for its digest after the recovery"
+    elif len(members) < 2:
+        reason = f"only {names} was still a running member, so there was nothing to compare"
+    elif common is None and silent:
+        own = members[silent[0]]
+        why = (own[-1].said.error or "`digest` returned nothing") if own else "it was not asked"
+        reason = f"{', '.join(silent)} gave no digest after the recovery ({why})"
+    elif common is None:
+        reason = (
+            f"{names} never reported the same digest, but their digests still changed: raise --recovery-time"
+        )
+    elif not earlier:
+        why = f" ({before[-1].error})" if before else ""
+        reason = f"no node gave a digest before the clients started{why}, so it may be a constant: {WAIVE}"
+    elif common.digest in earlier:
+        reason = f"the digest {common.digest} is the same as before the clients wrote, so it proves nothing: {WAIVE}"
+    else:
+        return mark_met(Digests.name, f"{names} all reported {common}")
+    return mark_unmet(Digests.name, reason)
