@@ -62,8 +62,10 @@ if TYPE_CHECKING:
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op
     from sunder.nemeses.schedule import Schedule
+    from sunder.workloads.connection import Compacted as Compacted
     from sunder.workloads.connection import Definite as Definite
     from sunder.workloads.connection import Indefinite as Indefinite
+    from sunder.workloads.connection import Position as Position
     from sunder.workloads.connection import Siblings as Siblings
     from sunder.workloads.workload import Workload as Workload
 
@@ -105,7 +107,7 @@ PUBLIC = {
     "history.generator": ("Generator",),
     "history.history": ("History",),
     "history.op": ("Op",),
-    "workloads.connection": ("Definite", "Indefinite", "Siblings"),
+    "workloads.connection": ("Compacted", "Definite", "Indefinite", "Position", "Siblings"),
     "workloads.workload": ("Workload",),
 }
 """The public names of each module."""

@@ -20,6 +20,25 @@ class Indefinite(Exception):
     """
 
 
+class Compacted(Definite):
+    """The database has discarded the changes up to `position`, so a watch can continue only after it."""
+
+    def __init__(self, position: int) -> None:
+        super().__init__(position)
+        self.position = position
+
+    def __str__(self) -> str:
+        return f"the changes up to position {self.position} are compacted"
+
+
+class Position(int):
+    """A position in the database's list of changes.
+
+    A stream yields it to say that it has delivered all changes up to there. `write` and `delete` may return it to say
+    where their change is, if one counter numbers the changes of all keys.
+    """
+
+
 Value = int | str
 """What workloads store: the unique number of a write, or text that starts with this number (body.py)."""
 
@@ -99,3 +118,30 @@ class Operations(Protocol):
         ...
 
     def close(self) -> None: ...
+
+
+class Delivery(msgspec.Struct, kw_only=True):
+    """The answer to one operation `watch`. The history has the fields after `changes` in the `meta` of its completion."""
+
+    changes: list[tuple[int, Value | None]] = []
+    """The position and the new value of each change. The value of a delete is None."""
+    until: int = 0
+    """The position of the latest progress notification."""
+    compacted: int = 0
+    """The position up to which the database has refused to deliver changes, because it has discarded them."""
+    stream: int = 0
+    """The number of the stream, or 0 if the watch ended with this operation."""
+    opened: bool = False
+    """Whether the stream was started or resumed for this operation."""
+
+
+class Watches(Operations, Protocol):
+    """A connection that can also watch keys."""
+
+    def find_position(self, key: str, offset: int | None) -> int:
+        """Returns where the next watch of a key continues. With an `offset`, a stream starts that far from the present."""
+        ...
+
+    async def watch(self, key: str, position: int, *, is_final: bool) -> Delivery:
+        """Returns changes after a position. A final watch returns all of them."""
+        ...

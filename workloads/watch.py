@@ -5,35 +5,49 @@ import msgspec
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.connection import Operations
+from sunder.workloads.connection import Definite, Indefinite, Position, Watches
 from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
 from sunder.workloads.workload import Options
+
+DELETE_EVERY = 4
+RESTART_EVERY = 10
+"""With streams, one write in DELETE_EVERY is a delete, and one watch in RESTART_EVERY starts a new stream."""
+
+PAST_BITS, FUTURE_BITS = 11, 8
+"""A new stream starts fewer than 2 ** BITS positions from the present. Short distances are the most likely."""
 
 
 class _Invoker(PassThroughInvoker):
     """Continues each watch after the last change that it got."""
 
-    def __init__(self, connection: Operations, workload: PassThrough, options: Options) -> None:
+    def __init__(self, connection: Watches, workload: PassThrough, options: Options) -> None:
         super().__init__(connection, workload, options)
-        self._reached: dict[str, int] = {}
+        self._watches = connection
 
     def prepare(self, op: Op) -> Op:
         if op.f == "watch" and not op.meta.get("final"):
-            op = msgspec.structs.replace(op, value=self._reached.get(op.key, 0))
+            op = msgspec.structs.replace(op, value=self._watches.find_position(op.key, op.meta.get("offset")))
         return super().prepare(op)
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
-        done = await super().invoke(op, recorder)
-        if op.f != "watch" or done.type != "ok":
+        if op.f != "watch":
+            done = await super().invoke(op, recorder)
+            if isinstance(done.value, Position):
+                return op.complete_as("ok", op.value, revision=int(done.value))
             return done
-        changes = [(position, op.key, value) for position, value in done.value]
-        self._reached[op.key] = max([op.value, *(position for position, _, _ in changes)])
-        return msgspec.structs.replace(done, value=changes)
+        try:
+            found = await self._watches.watch(op.key, op.value, is_final=bool(op.meta.get("final")))
+        except (Definite, Indefinite) as problem:
+            return op.complete_as("fail", op.value, error=str(problem))
+        meta = {
+            name: each for name, each in msgspec.structs.asdict(found).items() if each and name != "changes"
+        }
+        return op.complete_as("ok", [(position, op.key, value) for position, value in found.changes], **meta)
 
 
 @workload(
     checkers=("watch", "availability", "logs"),
-    values={"put": int, "watch": int},
+    values={"put": int, "delete": None, "watch": int},
     final_f="watch",
     final_value=lambda key, options: 0,
     reads=frozenset({"watch"}),
@@ -43,7 +57,15 @@ def watch(ctx: Context, i: int, options: Options) -> Ask:
     """Writes of keys, and watches of their changes. Finds lost, repeated and reordered changes.
 
     Writes and watches are equally likely. The number of an operation is the value that it writes. `watch` asks for the
-    changes after a position, and returns a list of [position, key, value].
+    changes after a position, and returns a list of [position, key, value]. If the client has streams, it also deletes
+    keys, and some watches start a new stream in the past or in the future.
     """
     key = f"k{ctx.draw('key', i) % options.keys}"
-    return Ask("put", key, i + 1) if ctx.draw("f", i) % 2 else Ask("watch", key, 0)
+    if ctx.draw("f", i) % 2:
+        is_delete = options.streams_deletes and ctx.draw("delete", i) % DELETE_EVERY == 0
+        return Ask("delete", key) if is_delete else Ask("put", key, i + 1)
+    if not options.streams or ctx.draw("restart", i) % RESTART_EVERY:
+        return Ask("watch", key, 0)
+    sign, bits = (-1, PAST_BITS) if ctx.draw("past", i) % 3 else (1, FUTURE_BITS)
+    distance = ctx.draw("distance", i) % (2 << ctx.draw("bits", i) % bits)
+    return Ask("watch", key, 0, meta={"offset": sign * distance})

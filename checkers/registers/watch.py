@@ -4,6 +4,10 @@ Clients write keys, and watch them. Each change has a position, such as a revisi
 operation `watch` asks for all changes after a position, and returns them up to some later position. Several changes may share a
 position: they belong to one transaction, which must be delivered as a whole.
 
+A stream is a watch that stays open. Each of its operations continues where the one before has ended. An answer may say
+that it is complete `until` a position, or that the database has `compacted` the changes up to a position. No answer must
+deliver compacted changes, but a history in which compaction hides nearly all writes proves nothing.
+
 These are the guarantees of etcd's watches: ordered, unique, reliable, atomic, resumable and bookmarkable.
 """
 
@@ -11,7 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import accumulate
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
@@ -24,6 +28,9 @@ from sunder.history.history import NEVER, History, Malformed, Operation
 
 Place = tuple[int, Any]
 """Identifies a change by its position and its key."""
+
+DELIVERED_SHARE_MIN = 0.1
+"""If the database compacts its changes, watches must still deliver this share of the acknowledged writes."""
 
 
 class WatchedChange(NamedTuple):
@@ -45,14 +52,19 @@ class WatchAnswer:
             self.changes = msgspec.convert(op.value or [], list[WatchedChange])
             after = msgspec.convert(op.invoke.value, int | None)
             until = msgspec.convert(op.meta.get("until", 0), int)
+            self.compacted = msgspec.convert(op.meta.get("compacted", 0), int)
+            self.stream = msgspec.convert(op.meta.get("stream", 0), int)
         except msgspec.ValidationError as problem:
             raise Malformed(f"event {op.index}: this is not an answer to a watch ({problem})") from None
         self.op = op
         positions = [change.position for change in self.changes]
-        self.until = max([until, *positions])
+        self.until = max([until, self.compacted, *positions])
+        self.progress = until
         # If the client requested no position, assume that the watch started at the first change that it delivered.
         self.after = after if after is not None else min(positions, default=self.until) - 1
+        self.after = max(self.after, self.compacted)
         self.scope = op.key, op.invoke.meta.get("prefix")
+        self.receiver = ("stream", self.stream) if self.stream else op.process
 
     def covers(self, key: Any) -> bool:
         """Whether the client asked for changes of this key. It may have asked for all keys, or for those with a certain
@@ -70,6 +82,7 @@ class Watch:
         "contradiction",
         "lost",
         "late",
+        "overtaken",
         "torn",
         "repeated",
         "reordered",
@@ -96,9 +109,11 @@ class Watch:
             if write.type == "ok" and (position := write.meta.get("revision")) is not None:
                 add(WatchedChange(position, write.key, get_written_value(write)), write)
         belated: defaultdict[Any, set[Place]] = defaultdict(set)
-        """Maps each client to the changes that it received after newer ones."""
+        """Maps each client or stream to the changes that it received after newer ones."""
+        overtaken = dict(_find_overtaken_changes(answers))
+        found += overtaken.values()
         for answer in answers:
-            found += _find_disordered_changes(answer, known)
+            found += _find_disordered_changes(answer, known, overtaken)
             for change in answer.changes:
                 if not answer.covers(change.key):
                     message = (
@@ -111,7 +126,7 @@ class Watch:
                     found += unwritten(answer.op, change.key, change.value, write)
                 add(change, answer.op)
                 if change.position <= answer.after:
-                    belated[answer.op.process].add(change.place)
+                    belated[answer.receiver].add(change.place)
         found += _find_swapped_changes(writes, known, answers)
         found += _find_outdated_reads(history)
         found += _executed_twice(writes, known)
@@ -121,7 +136,7 @@ class Watch:
         }
         for answer in answers:
             answer.until = max(answer.until, _known_before(answer, covered[answer.scope], known))
-            found += _missing(answer, covered[answer.scope], known, belated[answer.op.process])
+            found += _missing(answer, covered[answer.scope], known, belated[answer.receiver])
         shown = {(change.key, change.value) for answer in answers for change in answer.changes}
         open_writes, settled = set[int](), set[int]()
         for scope, example in scopes.items():
@@ -135,26 +150,17 @@ class Watch:
             open_writes |= left
             settled |= {write.index for write in unshown} - left
         unseen = len(open_writes - settled)
-        # A history without watches is judged too, because the positions of its writes show whether their order is
-        # right.
-        watches = any(True for _ in history.select("watch"))
-        undecided = "" if shown or not watches else "no watch delivered a change"
-        places = Counter((change.key, change.value) for change, _ in known.values())
-        acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
-        for (key, value), times in acknowledged.items():
-            watched = any(each.covers(key) for each in scopes.values())
-            if shown and watched and times > max(1, places[key, value]):
-                undecided = (
-                    f"{value} was written to {key} {times} times, and it is unclear whether a watch missed it"
-                )
-        if shown and unseen:
-            undecided = f"no watch reached the last {unseen} acknowledged writes, so they may be lost"
         return conclude(
             history,
             self,
             found,
-            undecided,
-            evidence={"writes": len(writes.first), "changes": len(known), "unseen": unseen},
+            _explain_doubt(history, writes, answers, known, unseen),
+            evidence={
+                "writes": len(writes.first),
+                "changes": len(known),
+                "unseen": unseen,
+                **_count_streams(answers),
+            },
         )
 
 
@@ -207,19 +213,96 @@ def _name_change(change: WatchedChange) -> str:
     return f"the change to {change.key} at position {change.position}"
 
 
+def _name_progress(answer: WatchAnswer) -> str:
+    return f"said that all changes up to position {answer.progress} had been delivered"
+
+
 def _in_order(changes: Iterable[WatchedChange]) -> list[WatchedChange]:
     return sorted(changes, key=lambda change: (change.position, str(change.key)))
 
 
+def _explain_doubt(
+    history: History,
+    writes: Writes,
+    answers: list[WatchAnswer],
+    known: dict[Place, tuple[WatchedChange, Operation]],
+    unseen: int,
+) -> str:
+    """Says why a history without anomalies proves nothing, or returns "". No watch reached `unseen` of the writes."""
+    shown = {(change.key, change.value) for answer in answers for change in answer.changes}
+    scopes = {answer.scope: answer for answer in answers}
+    # A history without watches is judged too, because the positions of its writes show whether their order is
+    # right.
+    watches = any(True for _ in history.select("watch"))
+    undecided = "" if shown or not watches else "no watch delivered a change"
+    places = Counter((change.key, change.value) for change, _ in known.values())
+    acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
+    for (key, value), times in acknowledged.items():
+        watched = any(each.covers(key) for each in scopes.values())
+        if shown and watched and times > max(1, places[key, value]):
+            undecided = (
+                f"{value} was written to {key} {times} times, and it is unclear whether a watch missed it"
+            )
+    delivered = len(shown & acknowledged.keys())
+    if shown and any(a.compacted for a in answers) and delivered < len(acknowledged) * DELIVERED_SHARE_MIN:
+        undecided = (
+            f"watches delivered only {delivered} of {len(acknowledged)} acknowledged writes, because the database "
+            "had compacted the others: let it compact less often"
+        )
+    if shown and unseen:
+        undecided = f"no watch reached the last {unseen} acknowledged writes, so they may be lost"
+    return undecided
+
+
+def _count_streams(answers: list[WatchAnswer]) -> dict[str, int]:
+    """Counts what happened to streams. Leaves out what never happened."""
+    first = {answer.stream: answer for answer in reversed(answers) if answer.stream}
+    later = [answer for answer in answers if answer.stream and answer is not first[answer.stream]]
+    counts = {
+        "streams": len(first),
+        "resumed": sum(bool(answer.op.meta.get("opened")) for answer in later),
+        "progress_notifications": sum(bool(answer.stream and answer.progress) for answer in answers),
+        "compacted": sum(bool(answer.compacted) for answer in answers),
+    }
+    return {name: count for name, count in counts.items() if count}
+
+
+def _find_overtaken_changes(answers: list[WatchAnswer]) -> Iterator[tuple[tuple[int, Place], Anomaly]]:
+    """Finds changes that a stream delivered only after it had said that it was complete beyond them.
+
+    Yields each anomaly with the event of the late answer and the place of the change.
+    """
+    delivered: defaultdict[int, set[Place]] = defaultdict(set)
+    notified: defaultdict[int, list[WatchAnswer]] = defaultdict(list)
+    """The answers with progress notifications in each stream, by rising position."""
+    for answer in answers:
+        earlier = notified[answer.stream]
+        for change in answer.changes if answer.stream else ():
+            at = bisect_left(earlier, change.position, key=attrgetter("progress"))
+            is_new = change.place not in delivered[answer.stream]
+            delivered[answer.stream].add(change.place)
+            if is_new and at < len(earlier) and earlier[at].after < change.position:
+                said = _name_progress(earlier[at])
+                message = f"a progress notification {said}, but {_name_change(change)} came only afterwards"
+                steps = [(earlier[at].op, said), (answer.op, "delivered it too late")]
+                yield (answer.op.index, change.place), anomaly("overtaken", change.key, message, steps)
+        if answer.progress > (earlier[-1].progress if earlier else 0):
+            earlier.append(answer)
+
+
 def _find_disordered_changes(
-    answer: WatchAnswer, known: dict[Place, tuple[WatchedChange, Operation]]
+    answer: WatchAnswer,
+    known: dict[Place, tuple[WatchedChange, Operation]],
+    overtaken: Container[tuple[int, Place]],
 ) -> Iterator[Anomaly]:
     """Finds changes that were delivered twice or too late. `known` contains the changes of all earlier answers."""
     seen: set[Place] = set()
     highest = answer.after
     for change in answer.changes:
         by = known.get(change.place, (change, answer.op))[1]
-        if change.place in seen or (
+        if change.place not in seen and (answer.op.index, change.place) in overtaken:
+            pass
+        elif change.place in seen or (
             change.position <= answer.after and by.f == "watch" and by is not answer.op
         ):
             steps = [(by, "delivered it")] if change.place not in seen else []
@@ -336,6 +419,11 @@ def _missing(
             yield anomaly("torn", change.key, message, steps)
         elif change.place in belated:
             continue  # the change arrived late, which is reported as `reordered`
+        elif answer.stream and answer.progress >= change.position > max(positions, default=0):
+            message = (
+                f"a progress notification {_name_progress(answer)}, but {_name_change(change)} was missing"
+            )
+            yield anomaly("overtaken", change.key, message, [steps[0], (answer.op, _name_progress(answer))])
         elif positions and change.position < min(positions):
             message = (
                 f"a watch for changes after position {answer.after} began only at {min(positions)}, "
@@ -379,6 +467,7 @@ def _never_shown(
     found: list[Anomaly] = []
     left: set[int] = set()
     until = max((answer.until for answer in answers), default=0)
+    compacted_at = max((answer.op.end for answer in answers if answer.compacted), default=-1)
     for write in unshown:
         position = write.meta.get("revision")
         if write.type != "ok" or (position is not None and position <= until):
@@ -388,7 +477,7 @@ def _never_shown(
             message = f"{get_written_value(write)} was written to {write.key} and acknowledged, but no watch delivered it"
             proof = [(op, "shows that a watch moved past this write") for op in earliest[passed - 1].proof]
             found.append(anomaly("lost", write.key, message, [(write, "acknowledged"), *proof]))
-        else:
+        elif position is not None or write.index > compacted_at:  # otherwise, it may have been compacted
             left.add(write.index)
     return found, left
 

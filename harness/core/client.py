@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options, option
 from sunder.harness.core.transport import Transport
+from sunder.workloads.connection import Definite
 
 METHODS = {"get": "read", "put": "write"}
 """Maps operations of the workloads to methods of the client, if the names differ."""
@@ -57,6 +58,7 @@ class Client:
         acquire(key)               returns the fencing token if there is one, or False
         release(key, token)        or without the token
         watch(key, position)       returns [position, value] for all changes of the key after this position
+        stream(key, position)      a generator that keeps such a watch open, and yields lists of new changes
         generate()                 returns a new id
         leader()                   returns whether this node leads, or the name or address of the leader
         digest()                   returns a digest of this node's own copy of the data, or [position, digest]
@@ -159,6 +161,41 @@ class Client:
             if callable(getattr(each, "close", None)):
                 with contextlib.suppress(Exception):
                     each.close()
+
+    # A generator cannot leave the process of its client, so sunder advances streams through these two methods.
+
+    def advance_stream(self, key: str, position: int, number: int) -> tuple[bool, Any]:
+        """Returns whether the stream with this number had to be opened, and what it yields next. Only sunder calls this."""
+        is_new, stream = _take_stream(self, key, position, number)
+        try:
+            changes = next(stream)
+        except StopIteration:
+            raise Definite(ENDED) from None
+        vars(self)[STREAMS][key] = number, stream
+        return is_new, changes
+
+    async def advance_async_stream(self, key: str, position: int, number: int) -> tuple[bool, Any]:
+        """Like `advance_stream`, if `stream` is an `async` method."""
+        is_new, stream = _take_stream(self, key, position, number)
+        try:
+            changes = await anext(stream)
+        except StopAsyncIteration:
+            raise Definite(ENDED) from None
+        vars(self)[STREAMS][key] = number, stream
+        return is_new, changes
+
+
+STREAMS = "_sunder_streams"
+"""The attribute of a client that maps keys to its open streams. Python closes a stream when it is removed from there."""
+
+ENDED = "the stream has ended"
+
+
+def _take_stream(client: Any, key: str, position: int, number: int) -> tuple[bool, Any]:
+    """Removes the key's stream from the client and returns it. Opens a new one unless it has this number."""
+    attributes: dict[str, Any] = vars(client)
+    known, stream = attributes.setdefault(STREAMS, {}).pop(key, (None, None))
+    return (False, stream) if known == number else (True, client.stream(key, position))
 
 
 KINDS: dict[type, tuple[Any, str]] = {

@@ -21,7 +21,7 @@ from sunder.workloads.workload import Workload
 if TYPE_CHECKING:
     from sunder.harness.core.test import Test
 
-NEEDED = {"register": ("read", "write"), "set": ("read", "cas")}
+NEEDED = {"register": ("read", "write"), "set": ("read", "cas"), "watch": ("write", "watch")}
 """The methods that a client needs for these workloads. For any other workload, it needs one method for each operation."""
 
 DAMAGES = ("wipe", "rollback", "rot", "fsync")

@@ -100,6 +100,7 @@ class Session:
         finally:
             for task in sampling:
                 task.cancel()
+            self.cluster.streams.close()
             await self.world.stop()
 
     def record(self, phases: Callable[[Session], Coroutine[Any, Any, None]]) -> Recorded:

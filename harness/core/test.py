@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
 from sunder.harness.core.world import World
@@ -125,7 +126,16 @@ class Test:
     def workload_options(self) -> Options:
         """What the workload needs to know about this test."""
         replicas = self.database.replicas or self.world.nodes
-        return Options(keys=self.keys, rate=self.rate, n=replicas, hold_seconds=self.hold_seconds)
+        client = self.database.client_type()
+        streams = has_method(client, "stream")
+        return Options(
+            keys=self.keys,
+            rate=self.rate,
+            n=replicas,
+            hold_seconds=self.hold_seconds,
+            streams=streams,
+            streams_deletes=streams and has_method(client, "delete"),
+        )
 
     @property
     def time_ns(self) -> int:

@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import socket
 import threading
+import time
 from base64 import b64decode, b64encode
 from http.client import HTTPConnection
 
@@ -12,6 +14,12 @@ from sunder.harness.databases import _grpc
 CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
 effect."""
+
+WAIT_SECONDS = 0.05
+"""How long a stream waits for news before it yields an empty list."""
+
+SETTLE_SECONDS = 0.5
+"""How long a single watch waits for changes of a deleted key, before it trusts a progress notification."""
 
 
 class Etcd(sunder.Database):
@@ -95,6 +103,7 @@ class Client(sunder.Client):
     )
 
     lease_seconds = sunder.option("seconds after which a lock expires, unless its client renews it", 2)
+    progress_requests = sunder.option("streams ask etcd up to which revision they are complete", False)
 
     def open(self, node):
         self.node = node
@@ -105,10 +114,11 @@ class Client(sunder.Client):
         return self.fetch_entry(key)[0]
 
     def write(self, key, value):
-        self.ask("kv/put", {"key": encode_value(key), "value": encode_value(value)})
+        return read_revision(self.ask("kv/put", {"key": encode_value(key), "value": encode_value(value)}))
 
     def delete(self, key):
-        self.ask("kv/deleterange", {"key": encode_value(key)})
+        answer = self.ask("kv/deleterange", {"key": encode_value(key)})
+        return read_revision(answer) if answer.get("deleted") else None
 
     def cas(self, key, old, new):
         value, revision = self.fetch_entry(key)
@@ -117,22 +127,25 @@ class Client(sunder.Client):
         return value == old and "succeeded" in self.ask("kv/txn", {"compare": [unchanged], "success": [put]})
 
     def watch(self, key, position):
-        latest, changes = int(self.fetch_entry(key)[1]), []
+        answer = self.ask("kv/range", {"key": encode_value(key), "serializable": self.reads == "local"})
+        # etcd does not say when a key was deleted, so only a progress notification can end the watch of a missing key.
+        is_missing, began, changes = "kvs" not in answer, time.monotonic(), []
+        latest = read_revision(answer) if is_missing else int(answer["kvs"][0]["mod_revision"])
         if latest <= position:
             return changes
-        asked = {"create_request": {"key": encode_value(key), "start_revision": position + 1}}
-        self.http.request("POST", "/v3/watch", json.dumps(asked))
-        stream = self.http.getresponse()
-        while not changes or changes[-1][0] < latest:
-            result = json.loads(stream.readline())["result"]
-            if result.get("canceled"):
-                raise Refused(f"etcd ended the watch: {result}")
-            for event in result.get("events", ()):
-                new = event["kv"]
-                changes.append([int(new["mod_revision"]), json.loads(b64decode(new["value"]))])
-        # The stream has no end, so close the connection. The next request opens a new one.
-        self.http.close()
-        return changes
+        with contextlib.closing(Watch(self, key, position).follow(is_missing)) as stream:
+            while (seconds := time.monotonic() - began) < self.timeout_seconds:
+                for each in next(stream):
+                    is_progress = isinstance(each, sunder.Position)
+                    changes += [] if is_progress else [each]
+                    position = max(position, each if is_progress else each[0])
+                if position >= latest and (not is_missing or seconds > SETTLE_SECONDS):
+                    return changes
+                time.sleep(WAIT_SECONDS * is_missing)
+        raise TimeoutError(f"the watch reached only revision {position} of {latest}")
+
+    def stream(self, key, position):
+        yield from Watch(self, key, position).follow(self.progress_requests)
 
     def fetch_entry(self, key):
         """Returns the value and its revision, which is 0 if there is no value."""
@@ -170,6 +183,86 @@ class Client(sunder.Client):
             kind = Refused if answer.get("code") in CERTAIN else RuntimeError
             raise kind(f"{answer.get('message')} (code {answer.get('code')})")
         return answer
+
+
+class Watch:
+    """A watch of one key, on a connection of its own."""
+
+    def __init__(self, client, key, position):
+        self.socket = socket.create_connection(
+            (client.node.address, client.node.port), client.timeout_seconds
+        )
+        # Only with `Connection: close` does the gateway go on reading requests after it has begun to answer.
+        head = (
+            "POST /v3/watch HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
+        self.socket.sendall(head.encode())
+        self.send({"create_request": {"key": encode_value(key), "start_revision": position + 1}})
+        self.is_created, self.unread = False, b""
+
+    def send(self, request):
+        text = json.dumps(request)
+        self.socket.sendall(f"{len(text):x}\r\n{text}\r\n".encode())
+
+    def follow(self, asks_progress):
+        """Yields lists of the changes and progress notifications that have arrived. Never waits long for them."""
+        with self.socket:
+            while True:
+                found = []
+                try:
+                    self.read_results(found, asks_progress)
+                except (OSError, sunder.Definite):
+                    if found:
+                        yield found
+                    raise
+                yield found
+
+    def read_results(self, found, asks_progress):
+        if asks_progress and self.is_created:
+            with contextlib.suppress(ConnectionError):  # earlier answers may still be readable
+                self.send({"progress_request": {}})
+        while result := self.receive(0.001 if found else WAIT_SECONDS):
+            if result.get("compact_revision"):  # etcd keeps the changes of this revision itself
+                raise sunder.Compacted(int(result["compact_revision"]) - 1)
+            if result.get("canceled"):
+                raise sunder.Definite(f"etcd ended the watch: {result.get('cancel_reason')}")
+            if result.get("created"):
+                self.is_created = True
+                if asks_progress:
+                    self.send({"progress_request": {}})
+            else:
+                found += [*map(read_event, result.get("events", ()))] or [read_revision(result)]
+
+    def receive(self, seconds):
+        """Returns the next message, or None if nothing arrives in time."""
+        self.socket.settimeout(seconds)
+        while True:
+            line, is_whole, rest = self.unread.partition(b"\n")
+            if is_whole:
+                self.unread = rest
+                if line.startswith(b"{"):  # the other lines are headers, and the sizes of chunks
+                    message = json.loads(line)
+                    if "result" not in message:
+                        raise sunder.Definite(f"etcd ended the watch: {message}")
+                    return message["result"]
+                continue
+            try:
+                more = self.socket.recv(1 << 16)
+            except TimeoutError:
+                return None
+            if not more:
+                raise ConnectionResetError("etcd closed the connection of the watch")
+            self.unread += more
+
+
+def read_event(event):
+    entry = event["kv"]
+    value = None if event.get("type") == "DELETE" else json.loads(b64decode(entry["value"]))
+    return [int(entry["mod_revision"]), value]
+
+
+def read_revision(answer):
+    return sunder.Position(answer["header"]["revision"])
 
 
 class Renewal:

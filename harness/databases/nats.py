@@ -79,7 +79,10 @@ def node_of(server):
 
 async def operate(cluster, subject, request=None):
     """Sends a request with the rights of an operator, and returns the answer."""
-    node = cluster.members[0]
+    return await ask_as_operator(cluster.members[0], subject, request)
+
+
+async def ask_as_operator(node, subject, request):
     client = await nats.connect(
         f"nats://{node.address}:{node.port}", **OPERATOR, **ONCE, error_cb=ignore_error
     )
@@ -87,6 +90,12 @@ async def operate(cluster, subject, request=None):
         return json.loads((await client.request(subject, json.dumps(request or {}).encode(), 5)).data)
     finally:
         await client.close()
+
+
+def describe_copy(state):
+    return state[
+        "last_seq"
+    ], f"{state['messages']} messages of {state['bytes']} bytes from {state['first_seq']} on"
 
 
 async def ignore_error(_problem):
@@ -99,6 +108,7 @@ class Client(sunder.Client):
     definite = (KeyWrongLastSequenceError,)
 
     async def open(self, node):
+        self.node = node
         address = f"nats://{node.address}:{node.port}"
         self.server = await nats.connect(address, **ONCE, error_cb=ignore_error)
         self.stream = self.server.jetstream(timeout=self.timeout_seconds)
@@ -108,6 +118,18 @@ class Client(sunder.Client):
 
     async def leader(self):
         return node_of((await self.stream.stream_info("KV_sunder")).cluster.leader or "")
+
+    async def digest(self):
+        """Returns the state of this server's own copy. A server that should have no copy repeats that of the leader."""
+        own = f"$SYS.REQ.SERVER.{self.server._server_info['server_id']}.JSZ"
+        about = await ask_as_operator(self.node, own, {"accounts": True, "streams": True})
+        for account in about["data"].get("account_details", ()):
+            for stream in account.get("stream_detail", ()):
+                if stream["name"] == "KV_sunder":
+                    return describe_copy(stream["state"])
+        info = await self.stream.stream_info("KV_sunder")
+        holders = [info.cluster.leader, *(each.name for each in info.cluster.replicas or ())]
+        return None if self.node.name in map(node_of, holders) else describe_copy(vars(info.state))
 
     async def read(self, key):
         return (await self.fetch_entry(key))[0]

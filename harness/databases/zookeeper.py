@@ -1,12 +1,16 @@
 """Apache ZooKeeper, a replicated tree of small files; linearizable if clients write before they read."""
 
 import re
+import zlib
 from contextlib import suppress
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NodeExistsError, NoNodeError
 
 import sunder
+
+DIGESTED_MAX = 1000
+"""The digest covers this many keys, so that it is quick even after a large `--preload`."""
 
 
 class Zookeeper(sunder.Database):
@@ -58,6 +62,15 @@ class Client(sunder.Client):
 
     def leader(self):
         return "Mode: leader" in self.db.command(b"srvr")
+
+    def digest(self):
+        # Each node answers reads from its own copy. The transaction id of a key's last change stands for its value.
+        about = self.db.command(b"srvr")
+        position, count = (re.search(rf"{name}: (\w+)", about)[1] for name in ("Zxid", "Node count"))
+        names = sorted(self.db.get_children("/"))[:DIGESTED_MAX]
+        asked = [self.db.exists_async(f"/{name}") for name in names]
+        entries = [(name, each.get(self.timeout_seconds)) for name, each in zip(names, asked, strict=True)]
+        return int(position, 16), f"hash {zlib.crc32(repr(entries).encode()):08x} ({count} znodes)"
 
     def read(self, key):
         return self.fetch_entry(key)[0]

@@ -297,6 +297,7 @@ class _Meta(ClientMeta):
     """The fields that the `meta` of a scheduled operation may have."""
 
     back: int = 0
+    offset: int = 0
 
 
 class _CartMeta(_Meta, kw_only=True):

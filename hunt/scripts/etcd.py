@@ -10,6 +10,8 @@ class Etcd37(etcd.Etcd):
 
 
 class Client(kine_pages.Client, etcd.Client):
+    stream = None  # it would not find the keys that the client for kine writes
+
     def open(self, node):
         kine_pages.Client.open(self, node)
         etcd.Client.open(self, node)

@@ -34,6 +34,7 @@ WHOLE = {
     "staleness": "it has no verdict",
     "formation": "it never condemns",
     "restore": "one observation or two failed restores prove it",
+    "digests": "the first and the last answer of two members prove it",
     "preload": "one observation proves it",
     "faults": "it never condemns",
     "invariants": "the simulator's record and the write prove it",

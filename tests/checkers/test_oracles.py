@@ -134,6 +134,7 @@ WITHOUT = {
     "formation": "tests/harness/test_formation.py and tests/fooling have every case",
     "restore": "test_restore.py and tests/fooling have every case",
     "preload": "its definition is a comparison of what was written and what was read",
+    "digests": "tests/harness/test_digests.py has every case",
     "crashes": "its golden histories have every case",
     "properties": "its golden histories have every case",
     "outages": "its golden histories have every case",

@@ -117,6 +117,33 @@ class WithBrokenProperty:
         return self.ask("log")["length"] < 40 or int(next(iter(self.ask("own", "marker")), None)) > 0
 
 
+class WithDigest:
+    def digest(self):
+        return self.ask("digest")
+
+
+class WithConstantDigest:
+    def digest(self):
+        return self.ask("digest")[0], "always the same"
+
+
+class WithDigestOfLeader:
+    def digest(self):
+        return self.ask("digest") if self.ask("leads") else None
+
+
+class WithStreams:
+    def watch(self, key, position):
+        return self.ask("since", key, position, False)[0]
+
+    def stream(self, key, position):
+        is_first = True
+        while True:
+            changes, length = self.ask("since", key, position, is_first)
+            yield [*changes, sunder.Position(length)]
+            position, is_first = max(position, length), False
+
+
 class Database(sunder.Database):
     packages = ("python3",)
     defect = sunder.option("what is wrong with the database or its environment", "none")

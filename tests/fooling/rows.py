@@ -151,6 +151,22 @@ VARIANTS = {
     "client-remembers": Variant(
         "unknown", "formation", needs={"level": ("linearizable",), "backup": ("no",)}, client="Remembers"
     ),
+    # Digests and streams
+    "copies-an-entry-wrongly": Variant(
+        "invalid", "digests", needs={"backup": ("no",), "properties": ("no",)}, client="WithDigest"
+    ),
+    "digest-is-constant": Variant("unknown", "digests", client="WithConstantDigest", is_nightly=True),
+    "only-the-leader-has-a-digest": Variant(
+        "unknown", "digests", client="WithDigestOfLeader", is_nightly=True
+    ),
+    "resumes-too-late": Variant(
+        "invalid",
+        "watch",
+        (KILL_PRIMARY,),
+        {"level": ("linearizable",), "backup": ("no",), "preload": ("no",)},
+        client="WithStreams",
+        flags="--workload watch",
+    ),
 }
 
 Row = tuple[str, dict[str, str]]

@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 import time
+import zlib
 from pathlib import Path
 
 PRIMARY, ME, FOLDER, DEFECT = sys.argv[1:]
@@ -47,7 +48,8 @@ class Node:
 
     def apply(self, entry: list) -> None:
         key, value, replaced = entry
-        self.entries.append(entry)
+        is_wrong = DEFECT == "copies-an-entry-wrongly" and not self.is_primary and len(self.entries) == 30
+        self.entries.append([key, "wrong", replaced] if is_wrong else entry)
         if DEFECT == "drops-siblings" or replaced is None:
             self.values[key] = [value]
         elif DEFECT == "keeps-siblings":
@@ -93,6 +95,8 @@ class Node:
             return ME == PRIMARY
         if what == "generation":
             return self.generation
+        if what == "digest":
+            return len(self.entries), zlib.crc32(json.dumps(self.entries).encode())
         if what == "log":
             return {"length": len(self.entries), "last": self.entries[-5:]}
         if what == "own" or (what == "get" and self.is_primary):
@@ -128,6 +132,12 @@ class Node:
             case "changes":
                 generation, length = rest
                 return self.generation, self.entries[length if generation == self.generation else 0 :]
+            case "since":
+                key, position, is_resumed = rest
+                own = [[at, entry[1]] for at, entry in enumerate(self.entries, 1) if entry[0] == key]
+                changes = [each for each in own if each[0] > position]
+                skips = DEFECT == "resumes-too-late" and RESTARTED and is_resumed
+                return changes[skips:], len(self.entries)
             case "restore":
                 self.replace(rest[0])
         return None

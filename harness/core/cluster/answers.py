@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.harness.common.errors import UsageError
-from sunder.workloads.connection import Siblings, Value
+from sunder.workloads.connection import Position, Siblings, Value
 
 RETURNS: dict[str, tuple[Any, str]] = {
     "read": (Value | None, "a whole number, text or None"),
@@ -20,7 +20,8 @@ RETURNS: dict[str, tuple[Any, str]] = {
     "generate": (Value, "the new id, a whole number or text"),
     "acquire": (int | bool | None, "the fencing token, or False if another client has the lock"),
     "send": (int, "the offset of the record, a whole number"),
-    "watch": (list[tuple[int, Value]], "a list of [position, value]"),
+    "watch": (list[tuple[int, Value | None]], "a list of [position, value]"),
+    "stream": (list[tuple[int, Value | None]], "a list of [position, value] and sunder.Position"),
     "leader": (bool | str | None, "True if this node leads, or the name or address of the leader"),
     "digest": (
         Value | tuple[int, Value | None] | None,
@@ -36,7 +37,7 @@ USUAL = (Any, "numbers, text, lists or dicts")
 SUM = (int, "the sum of all additions, a whole number")
 """What `read` must return for the workload `counter`."""
 
-READS = frozenset({"read", "balances", "poll", "watch", "digest"})
+READS = frozenset({"read", "balances", "poll", "watch", "stream", "digest"})
 """Methods that only read. All other methods can return False to say that the database changed nothing."""
 
 CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release", "insert"})
@@ -65,7 +66,7 @@ def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: s
                 method, arguments, answer, "siblings with a list of whole numbers or texts"
             ) from None
     if method in CHANGES:
-        return answer is not False
+        return answer if isinstance(answer, Position) and workload == "watch" else answer is not False
     if answer is False and method not in READS:
         return False
     try:
@@ -76,13 +77,21 @@ def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: s
         return 0  # a counter has no value before the first `add`
     wanted, description = SUM if (method, workload) == ("read", "counter") else RETURNS.get(method, USUAL)
     try:
-        msgspec.convert(answer, wanted)
-        msgspec.json.encode(answer)
+        data = _without_progress(answer) if method == "stream" else answer
+        msgspec.convert(data, wanted)
+        msgspec.json.encode(data)
         if method == "txn":
             _check_steps(arguments[0], answer, (list[Value] if workload == "append" else Value) | None)
     except (msgspec.ValidationError, TypeError):
         raise _wrong_type(method, arguments, answer, description) from None
     return answer
+
+
+def _without_progress(answer: Any) -> Any:
+    """Returns what a stream has yielded without its progress notifications, so that only changes remain."""
+    if not isinstance(answer, list):
+        return answer
+    return [each for each in cast("list[Any]", answer) if not isinstance(each, Position)]
 
 
 def has_text_for_number(method: str, answer: Any, workload: str) -> bool:

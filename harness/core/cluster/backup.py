@@ -72,6 +72,7 @@ class Backup(Fault):
         await cluster.change(cluster.database.restore, taken.content)
         cluster.backup = None
         cluster.restored.append(taken)
+        cluster.streams.close()  # they may still hold changes that the restore has undone
 
 
 async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:

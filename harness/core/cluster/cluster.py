@@ -16,10 +16,11 @@ from typing import Any
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.client import Client, Node, has_leader
+from sunder.harness.core.client import Client, Node, has_leader, has_method
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
+from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import NodeControl, RunningWorld
@@ -71,6 +72,7 @@ class Cluster:
         """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
         self.formation = Formation(self)
         self.membership = Members(self)
+        self.streams = Streams()
         self._drained: dict[Any, list[Any]] = {}
         self._understood = set[str]()
         self._has_begun = False
@@ -152,7 +154,8 @@ class Cluster:
         # A worker has a connection for each of its workloads, and each connection needs a number of its own.
         workloads = [part.name for part in parts_of(test.workload)]
         first = test.concurrency * (workloads.index(workload) if workload in workloads else 0)
-        return DriverConnection(
+        connect = partial(
+            DriverConnection,
             self.client if number is None else self.world.host(self.client),
             (lambda _: find(node)) if share == "none" else self.choose_leader_node,
             partial(self.world.transport, client=process),
@@ -160,8 +163,12 @@ class Cluster:
             drained=self._drained,
             understood=self._understood,
             suffix=self.suffix,
-            number=None if number is None else first + number,
         )
+        if number is None:
+            return connect()
+        has_streams = workload == "watch" and has_method(self.client, "stream")
+        watcher = self.streams.get_watcher(number, node, connect) if has_streams else None
+        return connect(number=first + number, watcher=watcher)
 
     def connection_to(
         self, choose: Callable[[Node | None], Node | None], workload: str = ""

@@ -8,17 +8,17 @@ import logging
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, cast
 
 from sunder.checkers.health.digests import Digest
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import METHODS, NUMBERS, Client, Node, describe, takes
+from sunder.harness.core.client import METHODS, NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.answers import (
     WrongAnswer,
@@ -26,10 +26,11 @@ from sunder.harness.core.cluster.answers import (
     check_modelled_answer,
     has_text_for_number,
 )
+from sunder.harness.core.cluster.streams import Watcher
 from sunder.harness.core.properties import Property, Violated
 from sunder.harness.core.transport import Transport
 from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
-from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
+from sunder.workloads.connection import Compacted, Definite, Delivery, Indefinite, Siblings, Value
 
 EMPTY_AT_FIRST = frozenset(
     {"register", "set", "cas-register", "counter", "append", "wr", "long-fork", "watch"}
@@ -40,6 +41,9 @@ errors."""
 
 POLL_S = 0.05
 CLOSE_S = 1.0
+
+COMPACTIONS_MAX = 3
+"""How often one watch starts again at a later position, because the database has discarded older changes."""
 
 
 SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
@@ -55,7 +59,7 @@ class Unreadable(Indefinite):
 
 
 class DriverConnection:
-    """Implements the protocols Operations and Connection of sunder.workloads.connection with a user's `Client`."""
+    """Implements the protocols Watches and Connection of sunder.workloads.connection with a user's `Client`."""
 
     def __init__(
         self,
@@ -68,6 +72,7 @@ class DriverConnection:
         understood: set[str] | None = None,
         suffix: str = "",
         number: int | None = None,
+        watcher: Watcher | None = None,
     ) -> None:
         """`choose` decides which node gets the next request. It receives the node that the client is connected to, and
         returns None if no node can be used. `connect` makes the client's `transport` to a node.
@@ -76,6 +81,7 @@ class DriverConnection:
         interrupted `drain` has already taken, so that the next `drain` can return them. `understood` contains the
         methods that have already returned a correct answer. If the workload needs new keys in each run, `suffix` is
         added to all keys. `number` becomes the number of the client. By default, each connection gets a new one.
+        `watcher` has the streams that serve this client's watches, if it has any.
         """
         self.hold_ns = 0
         self._workload = workload
@@ -87,6 +93,9 @@ class DriverConnection:
         self._understood = set[str]() if understood is None else understood
         self._suffix = suffix if workload in EMPTY_AT_FIRST or workload in MODELS else ""
         self._number = next(NUMBERS) if number is None else number
+        self._watcher = watcher
+        self._reached: dict[str, int] = {}
+        """Without streams, the position up to which watches have delivered the changes of each key."""
         self._kind = kind
         self._choose = choose
         self._client: Client | None = None
@@ -169,6 +178,37 @@ class DriverConnection:
             case _:
                 answer = await self._call(METHODS.get(f, f), *arguments)
         return value if answer is None else answer
+
+    def find_position(self, key: str, offset: int | None) -> int:
+        return self._watcher.find_position(key, offset) if self._watcher else self._reached.get(key, 0)
+
+    async def watch(self, key: str, position: int, *, is_final: bool) -> Delivery:
+        if self._watcher and not is_final:
+            return await self._watcher.take_changes(key, position)
+        found = Delivery()
+        found.changes = await _pass_compactions(partial(self.perform, "watch", key), position, found)
+        self._reached[key] = max(position, found.compacted, *(at for at, _ in found.changes))
+        return found
+
+    async def read_stream(self, key: str, position: int, delivery: Delivery) -> list[Any]:
+        """Returns what the stream of a delivery yields next. If it is not open, opens it at this position.
+
+        Notes in the delivery whether this was necessary. Raises UsageError if the client's code is wrong.
+        """
+        stream = inspect.unwrap(cast("Any", self._kind).stream)
+        is_async = inspect.isasyncgenfunction(stream)
+        if not (is_async or inspect.isgeneratorfunction(stream)):
+            raise UsageError(
+                "`stream` is no generator: let it `yield` a list of the new changes again and again"
+            )
+
+        async def advance(after: int) -> list[Any]:
+            sent = with_suffix("stream", (key, after), self._suffix)
+            method = "advance_async_stream" if is_async else "advance_stream"
+            delivery.opened, changes = await self._ask(method, *sent, delivery.stream)
+            return self._read_answer("stream", sent, changes)
+
+        return await _pass_compactions(advance, position, delivery)
 
     async def _pass_on(self, f: str, key: Any, value: Any) -> Any:
         """Calls the client's own `perform`, which answers as the history does."""
@@ -324,6 +364,7 @@ class DriverConnection:
         client, self._client, self._connected = self._client, None, None
         if client is None:
             return
+        vars(client).get(STREAMS, {}).clear()
         if self._transport is not None:
             self._transport.close()
         if inspect.iscoroutinefunction(client.close):
@@ -384,6 +425,18 @@ class DriverConnection:
             if limit.expired():
                 raise _NoAnswer from None
             raise
+
+
+async def _pass_compactions(
+    watch: Callable[[int], Awaitable[list[Any]]], position: int, delivery: Delivery
+) -> list[Any]:
+    """Watches from a position on, or from the oldest one that the database still has. Notes this one in the delivery."""
+    for _ in range(COMPACTIONS_MAX):
+        try:
+            return await watch(max(position, delivery.compacted))
+        except Compacted as refusal:
+            delivery.compacted = max(delivery.compacted, refusal.position)
+    return await watch(max(position, delivery.compacted))
 
 
 def hide_messages() -> None:

@@ -58,15 +58,17 @@ ONE_KEY = ("cas-register", "counter", "watch")
 def methods(cluster: Cluster) -> Iterator[Method]:
     """Yields the ways in which this client may be able to write a marker, the most likely one first."""
     names = [part.name for part in parts_of(cluster.test.workload)]
+    has_register = all(hasattr(cluster.client, each) for each in ("read", "write"))
     for name in names:
         if cluster.test.keys == 1 and (name in ONE_KEY or name in MODELS):
             return
         if name in MODELS:
             values: dict[str, Any] = getattr(WORKLOADS[name], "values", {})
             yield from (Method(name, f, WORKLOADS[name].final_f) for f in values if values[f] is not None)
+        elif name == "watch" and has_register:
+            yield METHODS["register"]  # after a compaction, a watch no longer shows the marker
         elif name in METHODS:
             yield METHODS[name]
-    has_register = all(hasattr(cluster.client, each) for each in ("read", "write"))
     if has_register and not any(name in MODELS or name in METHODS for name in names):
         yield METHODS["register"]
 
@@ -112,6 +114,8 @@ class Marker:
         if node not in self._connections:
             self._connections[node] = cluster.connection_to(lambda _: cluster.node(node), workload)
         try:
+            if f == "watch":
+                return (await self._connections[node].watch(self.key, value, is_final=True)).changes
             return await self._connections[node].perform(f, self.key, value)
         except UsageError as mistake:  # the workload reports it, with one of its own keys
             raise Indefinite(str(mistake)) from mistake

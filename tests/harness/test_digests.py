@@ -1,0 +1,135 @@
+"""After the recovery, all members must report the same digest. Members that lag get time, and empty digests prove nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from building import make_test, open_cluster
+from virtual_world import VirtualWorld
+
+import sunder
+from sunder.checkers.registry import run_checker
+from sunder.harness.core import guarantees
+from sunder.harness.core.phases.comparison import compare_digests, record_first_digest
+from sunder.harness.core.session import open_session
+from sunder.history.journal import read_journal
+from sunder.history.op import Op
+
+Answers = Callable[[str, float], Any]
+"""Takes a node and the seconds since the recovery. Returns what `digest` returns or raises."""
+
+
+def make_database(answer: Callable[[str], Any]) -> sunder.Database:
+    class Client(sunder.Client):
+        port = 1
+
+        async def open(self, node: sunder.Node) -> None:
+            self.node = node.name
+
+        async def read(self, key: str) -> None: ...
+
+        async def write(self, key: str, value: int) -> None: ...
+
+        async def digest(self) -> Any:
+            if isinstance(found := answer(self.node), Exception):
+                raise found
+            return found
+
+    return type("Toy", (sunder.Database,), {"client": Client})()
+
+
+def compare(answers: Answers, *, first: Any = (0, "empty"), left: tuple[str, ...] = ()) -> sunder.Verdict:
+    world = VirtualWorld()
+    database = make_database(
+        lambda node: answers(node, world.now_ns() / 1e9) if session.recorder.phase == "final" else first
+    )
+    session = open_session(open_cluster(database, world))
+    session.cluster.unusable.update(left)
+
+    async def run() -> None:
+        await record_first_digest(session)
+        session.recorder.complete(
+            session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
+        )
+        session.recorder.begin("final")
+        await compare_digests(session)
+
+    world.run(run())
+    history = read_journal(session.journal.bytes())
+    assert "digests" in history.header.obligations
+    return run_checker("digests", history)
+
+
+def except_n2(odd: Any, until_seconds: float = 1e9) -> Answers:
+    return lambda node, now: odd if node == "n2" and now < until_seconds else (9, "abc")
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        except_n2((9, "abc")),
+        except_n2((4, "old"), 25),
+        except_n2(ConnectionResetError(), 25),
+        lambda node, now: (min(int(now), 50), "old") if node == "n2" and now < 50 else (50, "abc"),
+        lambda node, now: (at := int(now) + 3 * (node == "n2"), f"hash {at}"),
+        lambda node, now: 7,
+    ],
+    ids=["equal", "lags", "answers-late", "catches-up-slowly", "never-at-rest", "only-a-position"],
+)
+def test_members_that_come_to_agree_are_valid(answers: Answers) -> None:
+    assert compare(answers).valid == "valid"
+
+
+@pytest.mark.parametrize(
+    ("answers", "kind"),
+    [
+        (except_n2((9, "xyz")), "diverged"),
+        (except_n2((8, "xyz")), "other-position"),
+        (except_n2((10, "xyz")), "other-position"),
+        (lambda node, now: "xyz" if node == "n2" else "abc", "diverged"),
+        (lambda node, now: (3, "old") if node == "n2" else (9 + int(now), "abc"), "other-position"),
+    ],
+)
+def test_the_member_that_stays_different_is_named(answers: Answers, kind: str) -> None:
+    [found] = compare(answers).anomalies
+    assert (found.kind, found.key) == (kind, "n2")
+    assert found.message.startswith("Members differ: n2 reported")
+
+
+def test_a_member_that_has_left_does_not_count() -> None:
+    found = compare(except_n2((4, "old")), left=("n2",))
+    assert (found.valid, found.not_judged) == ("valid", "the digest of n2: it had left the cluster")
+    assert "only n3 was still" in compare(except_n2((4, "old")), left=("n1", "n2")).reason
+
+
+@pytest.mark.parametrize(
+    ("answers", "reason"),
+    [
+        (lambda node, now: (9, "empty"), "the same as before the clients wrote"),
+        (lambda node, now: "", "n1, n2, n3 gave no digest"),
+        (lambda node, now: "abc" if node == "n1" else None, "n2, n3 gave no digest"),
+        (except_n2(OSError("refused")), "n2 gave no digest after the recovery (OSError: refused)"),
+        (lambda node, now: f"{node} {now}", "their digests still changed"),
+    ],
+)
+def test_digests_that_prove_nothing_are_unknown(answers: Answers, reason: str) -> None:
+    found = compare(answers)
+    assert found.valid == "unknown"
+    assert reason in found.reason
+
+
+def test_a_digest_may_be_constant_if_no_node_gave_one_before_the_run() -> None:
+    assert "it may be a constant" in compare(except_n2((9, "abc")), first=OSError()).reason
+
+
+def test_a_digest_of_a_wrong_type_is_a_mistake_in_the_client() -> None:
+    with pytest.raises(sunder.UsageError, match=r"should return a digest as text or a whole number"):
+        compare(except_n2({"hash": 1}))
+
+
+def test_a_single_node_is_not_compared() -> None:
+    database = make_database(str)
+    test = make_test(database, world=sunder.Docker(nodes=1))
+    assert "digests" not in guarantees.collect(test.database, test.workload)
