@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sunder.checkers.graphs import version_graph as version_graph
     from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
     from sunder.checkers.models import Model as Model
+    from sunder.checkers.registry import CHECKERS as CHECKERS
     from sunder.checkers.verdict import Anomaly as Anomaly
     from sunder.checkers.verdict import Checker as Checker
     from sunder.checkers.verdict import Valid as Valid
@@ -82,6 +83,7 @@ PUBLIC = {
     "checkers.graphs": ("dependency_graph", "real_time_graph", "session_graph", "version_graph"),
     "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
+    "checkers.registry": ("CHECKERS",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),

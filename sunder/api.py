@@ -68,6 +68,7 @@ def replay(
     times: int,
     runs: str | Path | None,
 ) -> Result:
+    from sunder.harness.judging import resource_limits
     from sunder.harness.reproduce import inputs, replaying
 
     own = _by_name(options) | ({} if runs is None else {"runs": str(runs)})
@@ -77,7 +78,12 @@ def replay(
         saved = inputs.of_result(source) if isinstance(source, Result) else inputs.of_schedule(source)
     settings = inputs.settings_in(saved, own.get("world", saved.settings.world), own)
     return replaying.replay(
-        saved, _without_planted_bug(settings, "replay"), times=times, saves=runs is not None
+        saved,
+        _without_planted_bug(settings, "replay"),
+        times=times,
+        saves=runs is not None,
+        # A file may come from a stranger, and its schedule may never end.
+        seconds_max=resource_limits.SECONDS if isinstance(source, str | Path) else None,
     )
 
 

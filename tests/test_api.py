@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+import msgspec
 import pytest
 
 import sunder
-from sunder.databases import Dynamo, Etcd
+from sunder.databases import Dynamo, Etcd, Txdb
 from sunder.harness.config.registry import DATABASES, WORLDS
 from sunder.nemeses import KILL, PARTITION
 from sunder.workloads import REGISTER
@@ -157,6 +158,51 @@ def test_an_impossible_test_is_refused(changed: dict[str, Any], problem: str) ->
     usual = {"database": Dynamo(), "world": sunder.Simulator(), "workload": REGISTER, **SHORT}
     with pytest.raises(sunder.UsageError, match=problem):
         sunder.run(sunder.Test(**{**usual, **changed}))
+
+
+class Unguarded(Txdb):
+    def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
+        return {}
+
+
+class Unheard(Txdb):
+    guarantees: ClassVar = {"append": "serializable"}
+
+
+class Constructed(Txdb):
+    def __init__(self, level: str) -> None:
+        super().__init__(isolation=level)
+
+
+@pytest.mark.parametrize(
+    ("changed", "problem"),
+    [
+        ({"database": Unguarded()}, "guarantees nothing about the data"),
+        ({"database": Unheard()}, "Txdb does not read them"),
+        ({"database": Constructed("snapshot")}, "a replay could not create Constructed again"),
+        (
+            {"database": Dynamo(), "workload": msgspec.structs.replace(REGISTER, description="mine")},
+            "exists already",
+        ),
+        ({"waive": "availability"}, "waive needs a list"),
+    ],
+)
+def test_a_test_that_would_not_mean_what_it_says_is_refused(
+    changed: dict[str, Any], problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DATABASES, "data", dict(DATABASES.data))
+    usual = {"database": Txdb(), "world": sunder.Simulator(), "workload": sunder.workloads.APPEND}
+    with pytest.raises(sunder.UsageError, match=problem):
+        sunder.run(sunder.Test(**usual | changed, time_seconds=1))
+
+
+def test_a_test_can_choose_among_the_built_in_checkers() -> None:
+    checkers = [sunder.CHECKERS["causal"]]
+    test = sunder.Test(
+        database=Dynamo(), world=sunder.Simulator(), workload=REGISTER, checkers=checkers, time_seconds=1
+    )
+    judged = {each.checker for each in sunder.run(test).obligations}
+    assert "causal" in judged
 
 
 def test_a_database_refuses_an_unknown_option() -> None:

@@ -16,7 +16,7 @@ from sunder.history.history import History
 class Transactions:
     """Checks whether transactions keep the guaranteed isolation level.
 
-    In a history's header, the guarantee is the name of a level (see `levels.py`), or true for the strictest level.
+    In a history's header, the guarantee is the name of a level (see `checkers/isolation_levels.py`), or true for the strictest level.
     """
 
     name = "transactions"

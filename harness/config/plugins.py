@@ -106,6 +106,8 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
         if CUSTOM_FAULTS.get(kind.name) is not kind:
             add_fault(kind, source, (*SERIES,))
         return kind.name
+    if kind.__module__.startswith("sunder.checkers.") and getattr(kind, "name", "") in CHECKERS:
+        return kind.name
     noun = next((noun for noun, (base, _) in KINDS.items() if base in kind.__mro__), "")
     noun = "workload" if Declared in kind.__mro__ else noun
     if not noun:
@@ -123,7 +125,10 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
         known = registry.get(entry.name)
     except UsageError:  # one of sunder's own databases has this name, but its driver is not installed
         known = Database
-    is_taken = known is not None and _origin(known) != _origin(entry)
+    is_variant = noun == "workload" and kind is not Several and entry.name not in MODELS and known != entry
+    is_taken = known is not None and (
+        _origin(known) != _origin(entry) or (is_variant and kind.__module__.startswith("sunder."))
+    )
     if is_taken and (not replaces or _origin(known)[0].startswith("sunder.")):
         raise UsageError(f"{source}: the {noun} {entry.name!r} exists already: choose another name")
     if kind is not Several:  # its name is that of its parts
@@ -182,7 +187,18 @@ def _origin(thing: Any) -> tuple[str, str]:
 
 
 def register_test(test: Test) -> None:
-    """Makes the user's own classes in a test known by their names, because the history names them."""
+    """Makes the user's own classes in a test known by their names, because the history names them.
+
+    Raises UsageError if a replay could not make the same database from its name and its options.
+    """
+    kind = type(test.database)
+    try:
+        kind(**test.database.chosen)
+    except TypeError as problem:
+        raise UsageError(
+            f"a replay could not create {kind.__name__} again ({problem}): remove its constructor, and declare each "
+            "argument with `sunder.option`"
+        ) from None
     for each in (*test.checkers, *test.faults, *parts_of(test.workload), test.world, test.database):
         register(each, replaces=True)
 

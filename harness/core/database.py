@@ -124,7 +124,7 @@ class Database(Declaration):
     while another node leads. The client then needs a method `leader`."""
     read_every_node: ClassVar[bool] = True
     """Whether clients read through every node, to prove that the cluster has formed and that the replicas agree.
-    Otherwise convergence is not judged, and the obligation `formation` stays open."""
+    Otherwise convergence is not judged, and the obligation `formation` stays open, unless an `inspector` replaces these reads."""
     survives: ClassVar[tuple[str, ...]] = ()
     """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the guarantees still hold."""
     excluded_faults: ClassVar[Mapping[str, str]] = {}

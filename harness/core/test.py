@@ -52,7 +52,8 @@ class Test:
     script: Script | None = None
     """Faults at fixed times instead of random ones, such as `sunder.FaultScript("- {at: 3s, fault: kill, nodes: n1}")`."""
     checkers: Sequence[type[Checker]] = ()
-    """The checkers that judge the data. By default, they follow from what the database guarantees."""
+    """The checkers that judge the data, such as `sunder.CHECKERS["sessions"]` or a `sunder.Checker` of your own.
+    By default, they follow from what the database guarantees."""
     waive: Sequence[str] = ()
     """The obligations that shall not count, such as `fault:clock`."""
 
@@ -98,6 +99,9 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
+        for name in ("faults", "checkers", "waive", "reseed"):
+            if not isinstance(getattr(self, name), list | tuple):
+                raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):
             given: Any = getattr(self, name)
             for each in cast("Sequence[Any]", given) if isinstance(given, list | tuple) else (given,):

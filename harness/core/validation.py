@@ -61,14 +61,32 @@ def _of_class(test: Test) -> Iterator[str]:
         yield f"{name} has an {refuse_unknown('start_order', database.start_order, START_ORDERS)}"
     if not (database.standbys_serve or has_leader(database.client_type())):
         yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
+    declares, translates = (
+        _find_owner(type(database), each) for each in ("guarantees", "guarantees_by_checker")
+    )
+    if (
+        database.guarantees
+        and database.defines("guarantees_by_checker")
+        and not issubclass(translates, declares)
+    ):
+        yield f"{name} has `guarantees`, but {translates.__name__} does not read them: write `guarantees_by_checker` instead"
     try:
         declared = database.guarantees_by_checker(test.workload)
     except ValueError as problem:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
         return
     judges_data = any(declared[checker] for checker in declared if checker not in OF_EVERY_SYSTEM)
-    if database.read_every_node and not (judges_data or test.checkers):
+    # At its weak isolation levels, a built-in database runs some workloads only to show what they do to the data.
+    only_measures = not database.read_every_node and translates.__module__.startswith(
+        "sunder.harness.databases."
+    )
+    if not (judges_data or test.checkers or only_measures):
         yield f"{name} guarantees nothing about the data of {test.workload.name}: return a checker from `guarantees_by_checker`"
+
+
+def _find_owner(kind: type, attribute: str) -> type:
+    """Returns the class from which another one has inherited an attribute."""
+    return next(each for each in kind.__mro__ if attribute in vars(each))
 
 
 def _of_faults(test: Test) -> Iterator[str]:

@@ -126,12 +126,13 @@ def _select_suitable_checkers(header: Header) -> list[str]:
     from sunder.workloads.pass_through import PassThrough
 
     workload = WORKLOADS.get(header.workload)
-    built_in = header.has_quorums
     if workload is None:
         listed = [*registry.GUARANTEES, *(name for name in registry.CHECKERS if name in header.guarantees)]
     else:
         # Other databases declare guarantees only for this workload, so all of them count.
-        judgeable = set[str]() if built_in else registry.GUARANTEES.keys() - also_read(workload.checkers)
+        judgeable = (
+            set[str]() if header.has_quorums else registry.GUARANTEES.keys() - also_read(workload.checkers)
+        )
         guaranteed = [name for name in header.guarantees if name in judgeable]
         listed = [*workload.checkers, *guaranteed]
     return [
@@ -140,7 +141,7 @@ def _select_suitable_checkers(header: Header) -> list[str]:
         if name in header.guarantees
         or name not in registry.GUARANTEES
         or isinstance(workload, PassThrough)
-        or (name not in registry.WHERE_GUARANTEED if built_in else name in registry.OF_EVERY_SYSTEM)
+        or (name not in registry.WHERE_GUARANTEED if header.has_quorums else name in registry.OF_EVERY_SYSTEM)
     ]
 
 

@@ -51,7 +51,7 @@ class Probe:
         """Returns a digest of the node's data for each token range."""
         return await self._page("/admin/digest")
 
-    async def count_exchanged_keys(self) -> int:
+    async def exchanged(self) -> int:
         """Returns the number of keys that the node has sent for anti-entropy since it started."""
         return (await self._page("/admin/anti-entropy"))["keys_sent"]
 

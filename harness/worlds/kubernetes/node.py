@@ -186,7 +186,7 @@ class PodNode(RunningNode):
         since = int(time.monotonic() - self._began) + 1
         return await self._ask(lambda: self._cluster.log(self.pod, since, previous=previous, stamped=stamped))
 
-    # The faults of Kubernetes (systems/pod_faults.py) call these methods in a thread.
+    # The faults of Kubernetes (faults.py) call these methods in a thread.
 
     def run_beside(self, script: str) -> str:
         """Runs a bash script in the network namespace of the pod, and returns its output."""
