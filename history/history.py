@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import msgspec
 
 from sunder.history import compiled
-from sunder.history.op import NEMESIS, PROBE, Header, Op, Process
+from sunder.history.op import MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 
 if TYPE_CHECKING:
     from sunder.history.columns import Columns
@@ -150,8 +150,9 @@ class History:
 
     @cached_property
     def nemesis(self) -> tuple[Operation, ...]:
-        """The faults and their heals."""
-        return tuple(o for o in self.harness_operations if o.process == NEMESIS)
+        """The faults and their heals. Maintenance is left out: it must break nothing, so it explains nothing."""
+        own = (o for o in self.harness_operations if o.process == NEMESIS)
+        return tuple(o for o in own if o.invoke.meta.get("family") != MAINTENANCE)
 
     @cached_property
     def observations(self) -> tuple[Operation, ...]:

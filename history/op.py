@@ -25,6 +25,10 @@ READER = "reader"
 """The process that makes the final reads. If the final reads go through every node, `reader-n1` reads through n1. On
 real nodes, several reads run at the same time, so there are further readers with names such as `reader-n1/2`."""
 
+MAINTENANCE = "maintenance"
+"""The family of the nemesis's operations that begin an administrative operation, such as a compaction. Observations
+with this name say how they ended."""
+
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
 

@@ -25,6 +25,8 @@ class Recorder:
         self._open: dict[Process, list[Op]] = {}
         self.counts = {"ok": 0, "fail": 0, "info": 0}
         """The number of client operations that ended with each result. An operation with several requests counts once."""
+        self.writes = 0
+        """The number of successful client operations that were invoked with a value."""
         self.answered = ""
         """The node that answered a client most recently."""
         self.phase = ""
@@ -65,9 +67,10 @@ class Recorder:
                 inner = stack.pop()
                 self._record(inner.complete_as("info", error=f"still running when {op.f} ended"))
         assert stack[-1].f == op.f, f"process {process} completes {op.f!r} while {stack[-1].f!r} is open"
-        stack.pop()
+        asked = stack.pop()
         if not stack and isinstance(process, int):
             self.counts[op.type] += 1
+            self.writes += op.type == "ok" and asked.value is not None
             self.answered = (op.type == "ok" and op.node) or self.answered
         return self._record(op)
 

@@ -14,3 +14,12 @@ def shuffle_items(items: tuple[str, ...], draw: Draw, *identity: object) -> tupl
 def between(low: int, high: int, draw: Draw, *identity: object) -> int:
     """Returns a random integer from `low` to `high`, inclusive."""
     return low + draw(*identity) % (high - low + 1)
+
+
+def log_uniform(low: int, high: int, draw: Draw, *identity: object) -> int:
+    """Returns a random integer from `low` to `high`. Each power of two in between is about equally likely.
+
+    It uses no floating point, so it is the same on every platform.
+    """
+    start = max(1, low) << draw("power-of-two", *identity) % max(1, (high // max(1, low)).bit_length())
+    return between(min(start, high), min(2 * start, high), draw, *identity)

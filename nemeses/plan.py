@@ -9,7 +9,7 @@ import msgspec
 
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
-from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
@@ -18,14 +18,17 @@ from sunder.nemeses.fault import (
     Leave,
     MendDisk,
     Partition,
+    Pause,
+    PowerLoss,
     Quiesce,
     Replace,
     Restart,
     Rollback,
     SettleRing,
+    Stop,
     undo,
 )
-from sunder.nemeses.schedule import TimedFault
+from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolve_targets
 
 
@@ -89,6 +92,8 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """The number of clients, which are numbered from 0."""
     leader: bool = False
     """Whether faults can be aimed at the leader."""
+    staggers: bool = False
+    """Whether nodes may restart one by one. The nemesis must then be able to go on while a node waits for the others."""
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
 
@@ -108,6 +113,7 @@ def scheme(
     draw: Draw,
     *,
     varied: bool = False,
+    watchful: bool = False,
 ) -> list[TimedFault]:
     """Plans the faults of a run: a burst about every `interval_ns`.
 
@@ -116,8 +122,11 @@ def scheme(
     In a burst, one to three families strike shortly after one another, so that their faults overlap. A family strikes
     again only after its last fault was healed. At any time, at most one family affects processes and disks.
     Membership changes are not undone. `varied` adds crash loops, and partitions around the home replicas of a key.
+
+    A `watchful` plan begins each burst as soon as the previous one is healed (nemeses/watchful.py). Its crashes are
+    often short, and often come in stages.
     """
-    strikes = _Strikes(weights, scope, draw, varied=varied)
+    strikes = _Strikes(weights, scope, draw, varied=varied, watchful=watchful)
     planned: list[TimedFault] = []
     for part, (begin_ns, end_ns) in enumerate(windows):
         planned += strikes.in_part(part, begin_ns, end_ns, interval_ns)
@@ -126,9 +135,11 @@ def scheme(
     return sorted(planned, key=lambda e: (e.time, e.order))
 
 
-SERIES_MAX = 1_000
-"""An upper limit for the number of faults in one strike. The faults of strike i are numbered from `SERIES_MAX * i`."""
+CRASHES: dict[str, series.Crash] = {"kill": Kill, "power": PowerLoss, "stop": Stop}
+"""The families that end processes, each with its fault."""
 
+REST_NS = 250_000_000
+"""The planned time between two bursts of a watchful plan. Maintenance that a burst is aimed at begins in this time."""
 
 SMALL = 5
 """A cluster with fewer nodes than this can lose only one of them."""
@@ -140,11 +151,14 @@ class _Strikes:
     Strikes are numbered through the whole run, not separately for each part.
     """
 
-    def __init__(self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool) -> None:
+    def __init__(
+        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool, watchful: bool
+    ) -> None:
         self._weights = dict(weights)
         self._scope = scope
         self._draw = draw
-        self._varied = varied
+        self._varied = varied or watchful
+        self._watchful = watchful
         self._struck = dict.fromkeys(weights, 0)
         self._burst = 0
         self.number = 0
@@ -155,10 +169,19 @@ class _Strikes:
         self._part, self._begin_ns, self._end_ns = part, begin_ns, end_ns
         self._free_ns: dict[str, int] = {}
         """For each lock (see `_locks`), the time from which it is free again."""
-        at_ns = begin_ns + interval_ns // 2
+        at_ns = begin_ns + (REST_NS if self._watchful else interval_ns // 2)
         while at_ns < end_ns:
-            at_ns += self._burst_at(at_ns, interval_ns)
+            known = len(self._events)
+            gap_ns = self._burst_at(at_ns, interval_ns)
+            at_ns = self._close_burst(known, at_ns) if self._watchful else at_ns + gap_ns
         return [e for e in self._events if e.time < end_ns]
+
+    def _close_burst(self, first: int, at_ns: int) -> int:
+        """Makes the burst whose events begin at this position wait for service. Returns the time of the next burst."""
+        burst = sorted(self._events[first:], key=lambda e: (e.time, e.order))
+        if opening := next((e for e in burst if e.time >= at_ns), None):
+            self._events[self._events.index(opening, first)] = msgspec.structs.replace(opening, watches=True)
+        return max([at_ns, *(e.time for e in burst), *self._free_ns.values()]) + REST_NS
 
     def _burst_at(self, at_ns: int, interval_ns: int) -> int:
         """Plans one burst. Returns the time until the next one."""
@@ -187,6 +210,8 @@ class _Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
+        if self._watchful and name in CRASHES:
+            hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._faults(name, hold_ns, interval_ns)
         if not faults:
             return
@@ -224,6 +249,11 @@ class _Strikes:
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
+        in_stages = self._watchful and scope.staggers and name in CRASHES
+        if in_stages and len(nodes) >= series.STAGES_NODES_MIN and draw("stages", number) % 4 == 0:
+            lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
+            first = Pause if "pause" in self._weights and draw("stages-pause", number) % 2 else CRASHES[name]
+            return series.strike_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
         if (self._varied or name != "kill") and (
             several := series.random_series(name, nodes, hold_ns, draw, number)
         ):
@@ -253,6 +283,8 @@ class _Strikes:
             end_ns += between(interval_ns, 2 * interval_ns, draw, "half-hold", number)
         if isinstance(disruption, Custom) and disruption.instant:
             return faults
+        if in_stages and len(hit := nodes_in(disruption)) > 1 and LEADER not in hit:
+            return [*faults, *series.restart_in_turn(hit, end_ns, draw, number)]
         return [*faults, TimedFault(end_ns, undo(disruption))]
 
     def _at_leader(self, disruption: Disruption) -> Disruption:

@@ -56,6 +56,10 @@ class TimedOp(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """
 
 
+SERIES_MAX = 1_000
+"""An upper limit for the number of faults in one strike. The faults of strike i are numbered from `SERIES_MAX * i`."""
+
+
 class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A fault to inject. `time`, `order` and `after` have the same meaning as for operations.
 
@@ -70,6 +74,8 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """The target of the fault in the original run, such as `leader`. See `aimed_at_leader`."""
     left_starting: bool = False
     """Whether restarted nodes were still starting after this fault. A replay does not wait for them either."""
+    watches: bool = False
+    """Whether this fault and all later ones wait until clients are served. Only plans have this mark (nemeses/watchful.py)."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,13 +1,20 @@
-"""Series of faults: rolling restarts and crash loops."""
+"""Series of faults: rolling restarts, crash loops, and crashes in stages."""
 
 from collections.abc import Sequence
 
-from sunder.nemeses.draw import Draw, between, shuffle_items
+from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.fault import Action
-from sunder.nemeses.process import Kill, Restart, Stop, some
+from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop, some
 from sunder.nemeses.schedule import TimedFault
 
 CRASHES_MIN, CRASHES_MAX = 2, 4
+
+STAGES_NODES_MIN = 3
+
+DELAY_NS_MIN, DELAY_NS_MAX = 50_000_000, 3_000_000_000
+"""The limits for the time between the restarts of two nodes."""
+
+Crash = type[Kill] | type[PowerLoss] | type[Stop]
 
 
 def rolling_restart(
@@ -40,6 +47,40 @@ def crash_loop(nodes: tuple[str, ...], times: int, down_ns: int, up_ns: int) -> 
     [(0, 'Kill'), (3, 'Restart'), (4, 'Kill'), (7, 'Restart')]
     """
     return _in_turn([(Kill(nodes), Restart(nodes))] * times, down_ns, up_ns)
+
+
+def strike_in_stages(
+    first: Crash | type[Pause],
+    crash: Crash,
+    nodes: tuple[str, ...],
+    times_ns: tuple[int, int],
+    draw: Draw,
+    number: int,
+) -> list[TimedFault]:
+    """One node falls behind, and then all others die. The node that is behind comes back first.
+
+    `times_ns` has the time for which the others go on without it, and the time for which no node runs.
+    """
+    behind, *rest = shuffle_items(nodes, draw, "stages-order", number)
+    others, (lag_ns, down_ns) = tuple(sorted(rest)), times_ns
+    back_ns = lag_ns + down_ns
+    delay_ns = log_uniform(DELAY_NS_MIN, DELAY_NS_MAX, draw, "stages-delay", number)
+    return [
+        TimedFault(0, first((behind,))),
+        TimedFault(lag_ns, crash(others)),
+        TimedFault(back_ns, Resume((behind,)) if first is Pause else Restart((behind,))),
+        *restart_in_turn(others, back_ns + delay_ns, draw, number),
+    ]
+
+
+def restart_in_turn(nodes: tuple[str, ...], at_ns: int, draw: Draw, number: int) -> list[TimedFault]:
+    """Starts nodes in a random order, with random delays. The last restart names all of them, so it waits for all."""
+    *early, _ = shuffle_items(nodes, draw, "restart-order", number)
+    series: list[TimedFault] = []
+    for node in early:
+        series.append(TimedFault(at_ns, Restart((node,))))
+        at_ns += log_uniform(DELAY_NS_MIN, DELAY_NS_MAX, draw, "restart-delay", number, node)
+    return [*series, TimedFault(at_ns, Restart(nodes))]
 
 
 def _in_turn(pairs: Sequence[tuple[Action, Action]], down_ns: int, up_ns: int) -> list[TimedFault]:

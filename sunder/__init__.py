@@ -41,12 +41,14 @@ if TYPE_CHECKING:
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
+    from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
     from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
     from sunder.harness.core.database import Database as Database
     from sunder.harness.core.database import System as System
     from sunder.harness.core.fault import Fault as Fault
     from sunder.harness.core.inspector import Inspector as Inspector
+    from sunder.harness.core.maintenance import maintenance as maintenance
     from sunder.harness.core.properties import always as always
     from sunder.harness.core.properties import sometimes as sometimes
     from sunder.harness.core.test import Test as Test
@@ -89,11 +91,13 @@ PUBLIC = {
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
     "harness.core.client": ("Client", "Node"),
+    "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
     "harness.core.database": ("Database", "System"),
     "harness.core.fault": ("Fault",),
     "harness.core.inspector": ("Inspector",),
+    "harness.core.maintenance": ("maintenance",),
     "harness.core.properties": ("always", "sometimes"),
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import pairwise, takewhile
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.health import crossings
+from sunder.checkers.health import crossings, maintenance
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import (
     Proof,
@@ -25,7 +25,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
-from sunder.history.op import LEFT_OUT, NEMESIS, Op
+from sunder.history.op import LEFT_OUT, MAINTENANCE, NEMESIS, Op
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -115,10 +115,18 @@ class Faults:
             for family, seen in families.items()
             if family != BACKUP
             for proof in (
-                _effect(history, family, seen, [each for own, each in named if own == family]),
+                maintenance.prove_maintenance(history)
+                if family == MAINTENANCE
+                else _effect(history, family, seen, [each for own, each in named if own == family]),
                 _prove_heals(history, family),
             )
         ]
+        if MAINTENANCE in families:
+            attempts = [each for own in maintenance.group_attempts(history).values() for each in own]
+            families[MAINTENANCE] |= {
+                "requested": len(attempts),
+                "verified": sum(a.has_worked for a in attempts),
+            }
         inert = [family for family, seen in families.items() if not seen["verified"]]
         missed = cap_list("did_not_bite", [each for _, each in named]) if named else {}
         return conclude(
@@ -132,7 +140,8 @@ class Faults:
                 f"whether {each.obligation} had an effect, because no `observe` shows the end of the fault"
                 for each in proofs
                 if each.text == UNOBSERVED
-            ],
+            ]
+            + [f"{name}, because it never worked" for name in maintenance.list_failed(history)],
         )
 
 

@@ -22,6 +22,7 @@ from sunder.checkers.health.faults import (
     heals_of,
     seen_after,
 )
+from sunder.checkers.health.maintenance import MISTAKES
 from sunder.checkers.verdict import (
     Anomaly,
     Proof,
@@ -35,16 +36,6 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import NEMESIS, PROBE, Op
-
-MISTAKES = (
-    "ImportError",
-    "ModuleNotFoundError",
-    "NameError",
-    "AttributeError",
-    "NotImplementedError",
-    "TypeError",
-)
-"""Exceptions that show a mistake in the code of `restore`, and not in the database."""
 
 
 class Marked(msgspec.Struct, frozen=True):

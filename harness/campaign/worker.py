@@ -15,6 +15,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
+from sunder.harness.campaign.reach import list_situations
 from sunder.harness.campaign.small_runs import Shrinker
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
@@ -22,6 +23,7 @@ from sunder.harness.common.processes import exit_with_parent
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import samples
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -70,6 +72,7 @@ def work(
     began = time.monotonic()
     recording: Recording | None = None
     try:
+        settings = draw_settings(settings)
         if request.runs is not None and not find_world(settings.world).simulated:
             recording = Recording.begin(settings, campaign=request.runs)
         result: Result = execute(settings, folder=recording and recording.folder)
@@ -83,7 +86,7 @@ def work(
         if recording is not None:
             recording.discard()
         return fail_job(
-            settings,
+            request.settings,
             f"The harness failed: {type(problem).__name__}: {problem}",
             seconds=time.monotonic() - began,
             error=traceback.format_exc(),
@@ -129,20 +132,8 @@ def work(
             agreed.seconds is not None,
             agreed.watched_seconds if agreed.seconds is None else agreed.seconds,
         ),
-        situations=situations(result),
+        situations=list_situations(request.settings, settings, result),
     )
-
-
-def situations(result: Result) -> dict[str, bool]:
-    """Returns the rare situations of the simulator and the `sometimes` of the user's client and database, and whether
-    each occurred.
-    """
-    found = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
-    return {
-        **result.recorded.situations,
-        **{name: False for each in found for name in each.get("never", ())},
-        **{name: True for each in found for name in each.get("happened", ())},
-    }
 
 
 def may_shrink(settings: Settings, result: Result) -> bool:

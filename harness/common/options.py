@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
@@ -56,6 +56,10 @@ class Option(Help, frozen=True, kw_only=True):
     field: str
     form: Form
     default: Any
+    varies: tuple[Any, ...] = ()
+    """The values from which the seed chooses with `--vary`, besides the default."""
+    is_tuning: bool = False
+    """Whether the option changes no guarantee, so that shrinking may reset it."""
 
     @property
     def help(self) -> str:
@@ -127,14 +131,22 @@ def struct_of(struct: type[_Struct], chosen: Mapping[str, Any]) -> _Struct:
     return struct(**{o.field: chosen[o.key] for o in options_of(struct) if o.key in chosen})
 
 
-def option(description: str, default: Any, *others: Any) -> Any:
+def option(description: str, default: Any, *others: Any, varies: Sequence[Any] = ()) -> Any:
     """Declares an option of a client or system, such as `acks = sunder.option("replicas that must store a record",
     "all", "1")`.
 
     Users choose its value with `--option acks=1`, and the methods find it in `self.acks`. If `others` are given, users
     can choose only the default or one of these values. Otherwise, any value of the default's type is allowed.
+
+    `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With `--vary`, the seed
+    chooses among them and the default.
+
     Raises UsageError for values that users cannot write.
     """
+    if varies and (others or isinstance(default, str)):  # a saved run may set only words from a list
+        others = tuple(each for each in dict.fromkeys((*others, *varies)) if each != default)
+    if any(type(value) is not type(default) for value in varies):
+        raise UsageError(f"the values in `varies` must have the same type as the default {default!r}")
     for value in (default, *others):
         if type(value) not in (int, float, bool, str):
             raise UsageError(f"the value of an option must be a number, text, True or False, not {value!r}")
@@ -145,6 +157,8 @@ def option(description: str, default: Any, *others: Any) -> Any:
         field="",
         form=form,
         default=default,
+        varies=tuple(varies),
+        is_tuning=bool(varies),
         by_file=bool(others) or not isinstance(default, str),
     )
 
@@ -189,7 +203,7 @@ def _is_harmless(hint: Any) -> bool:
 
 def _bare(hint: Any) -> Any:
     """Returns the type without None: `int` for `int | None`."""
-    if get_origin(hint) is UnionType:
+    if get_origin(hint) in (UnionType, typing.Union):
         (hint,) = (part for part in get_args(hint) if part is not NoneType)
     return hint
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
+from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import runner
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
@@ -16,7 +17,7 @@ from sunder.nemeses.schedule import Schedule
 
 def build_test(settings: Settings, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
     """Returns the test that these settings describe. With a schedule, it repeats the run that the schedule comes from."""
-    return label(make_test(settings, schedule, lean=lean))
+    return label(make_test(settings if schedule else draw_settings(settings), schedule, lean=lean))
 
 
 def label(test: Test) -> Test:

@@ -18,7 +18,7 @@ from sunder.harness.config import fault_schedule
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
-from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.config.settings import ALL, BUILT_IN, SIZES, Settings
 from sunder.harness.core.test import Test
 from sunder.harness.core.validation import find_problems
 from sunder.harness.judging.verdicts import must_be_obligations
@@ -153,8 +153,22 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
         chosen.setdefault("system", usual_system(chosen["workload"]))
     if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
         chosen.setdefault("world", "kubernetes")
+    if ALL in chosen.get("nemesis", ()):
+        chosen.setdefault("pace", "watchful")
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
+    if chosen.get("vary") == (ALL,):  # what the user has chosen stays
+        names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))
+        free = tuple(
+            name for name in names if name not in chosen and name not in dict(chosen.get("options", ()))
+        )
+        chosen["vary"] = (ALL,) if len(free) == len(names) else free or None
     return merge_settings(usual, chosen)
+
+
+def list_variables(system: str) -> dict[str, tuple[Any, ...]]:
+    """Returns the settings that the seed can vary for a database, each with its values."""
+    known = options_of_system(system) or {}
+    return {**SIZES, **{name: (each.default, *each.varies) for name, each in known.items() if each.varies}}
 
 
 def defaults(preset: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
@@ -246,7 +260,11 @@ def check_names(s: Settings) -> None:
     for kind in [kind for kind in REGISTRIES if kind != "preset"]:
         names = getattr(s, PLUGGABLE.get(kind, kind)) or ()
         for name in (names,) if isinstance(names, str) else names:
-            must_exist(kind, name)
+            if (kind, name) != ("nemesis", ALL):
+                must_exist(kind, name)
+    for name in s.vary or ():
+        if name not in (known := (*list_variables(s.system), ALL)):
+            raise refuse_unknown("setting in vary", name, known)
 
 
 def validate(s: Settings, *, elsewhere: bool = False) -> None:

@@ -34,8 +34,7 @@ from sunder.nemeses.fault import (
     is_instant,
     undo,
 )
-from sunder.nemeses.plan import SERIES_MAX
-from sunder.nemeses.schedule import TimedFault
+from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.series import rolling_restart
 from sunder.nemeses.target import LEADER, LINKS, group_of, is_late, key_of, nodes_in
 

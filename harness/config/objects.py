@@ -10,12 +10,11 @@ from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.fault_schedule import FaultScript
-from sunder.harness.config.registry import DATABASES, WORLDS, fitting
-from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
+from sunder.harness.config.settings import ALL, BUILT_IN, Settings
 from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
-from sunder.harness.databases.dynamo import rare_branches
 from sunder.nemeses.fault import FAMILY
 from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS
@@ -54,12 +53,13 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
     If there is a schedule, the test repeats the schedule's operations and faults, and uses its seed.
     """
     if schedule is not None:
-        settings = msgspec.structs.replace(_with_constants_of(settings, schedule), seed=schedule.seed)
+        settings = msgspec.structs.replace(_with_tuning_of(settings, schedule), seed=schedule.seed)
     return Test(
         database=DATABASES[settings.system](**dict(settings.options)),
         world=make_world(settings),
         workload=WORKLOADS[settings.workload],
-        faults=tuple(CUSTOM_FAULTS.get(name) or FAMILY[name] for name in settings.nemesis),
+        faults=tuple(CUSTOM_FAULTS.get(name) or FAMILY[name] for name in settings.nemesis if name != ALL),
+        watchful=settings.pace == "watchful",
         script=None if settings.faults is None else FaultScript(settings.faults),
         checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
         waive=settings.waive or (),
@@ -94,24 +94,33 @@ def make_settings(test: Test) -> Settings:
         nemesis_interval_seconds=test.nemesis_interval_seconds or test.database.nemesis_interval_seconds,
         seed=test.seed,
         reseed=tuple(test.reseed) or None,
+        pace="watchful" if test.watchful else None,
         **of_world,
         **{name: getattr(test, name) for name in NUMBERS},
     )
 
 
-def _with_constants_of(settings: Settings, schedule: Schedule) -> Settings:
-    """Returns the settings, with the store's constants from the recorded run.
+def read_tuning(schedule: Schedule) -> dict[str, Any]:
+    """Returns the options of a recorded run that change no guarantee, such as thresholds. Shrinking may reset them.
 
-    Without these constants, the replay would choose new ones from the seed. Raises UsageError if the schedule is damaged.
+    Raises UsageError if the schedule is damaged.
     """
-    if settings.system != BUILT_IN:
-        return settings
+    known = options_of_system(schedule.system) or {}
     try:
-        constants = rare_branches.recorded_constants(schedule.config)
+        recorded = msgspec.convert(schedule.config.get("options", {}), dict[str, Any])
     except msgspec.ValidationError as problem:
         raise UsageError(f"the schedule's constants cannot be read: {problem}: correct them") from None
-    constants = options.read(rare_branches.constant_options(), constants, "constant")
-    own = {name: value for name, value in settings.options if "." not in name}
-    recorded = fitting(constants.items(), settings.system, settings.world)
-    pairs = {**own, **dict(recorded), "draw_constants": False}.items()
-    return msgspec.structs.replace(settings, options=tuple(sorted(pairs)))
+    tuning = {name: each for name, each in known.items() if each.is_tuning}
+    return options.read(
+        tuning, {name: v for name, v in recorded.items() if name in tuning or "." in name}, "constant"
+    )
+
+
+def _with_tuning_of(settings: Settings, schedule: Schedule) -> Settings:
+    """Returns the settings, with the tuning of the recorded run. Raises UsageError if the schedule is damaged."""
+    known = options_of_system(settings.system) or {}
+    own = {name: value for name, value in settings.options if not (name in known and known[name].is_tuning)}
+    recorded = fitting(read_tuning(schedule).items(), settings.system, settings.world)
+    # The built-in store would draw new constants from the seed.
+    pairs = {**own, **dict(recorded), **({"draw_constants": False} if settings.system == BUILT_IN else {})}
+    return msgspec.structs.replace(settings, options=tuple(sorted(pairs.items())))

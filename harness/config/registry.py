@@ -14,6 +14,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.core.client import Client
+from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import own_classes
@@ -81,7 +82,7 @@ _WITH_DRIVERS = sorted(
 )
 DATABASES = Databases(_SIMULATED | dict.fromkeys(_WITH_DRIVERS, Database))
 
-for _fault in (*pod_faults.FAULTS, Backup):
+for _fault in (*pod_faults.FAULTS, Backup, Maintenance):
     add_fault(_fault, _fault.__module__, (*SERIES,))
 
 

@@ -1,6 +1,6 @@
 """Defines the settings that every run has. They are a test as plain data, which files and flags can describe."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -9,6 +9,17 @@ from sunder.history import limits
 from sunder.history.op import BUILT_IN
 
 SEED_MAX = 2**63 - 1
+
+ALL = "all"
+"""In `nemesis` and `vary`, this word lets the seed choose (harness/config/variation.py)."""
+
+SIZES: dict[str, tuple[float, ...]] = {
+    "nodes": (1, 3, 3, 3, 3, 5),
+    "concurrency": (3, 5, 10, 10, 20),
+    "keys": (2, 3, 10, 10, 30),
+    "rate": (100.0, 100.0, 300.0),
+}
+"""The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +41,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         str, Help("operations that clients send; several workloads are separated by commas", by_file=True)
     ] = "cart"
     nemesis: Annotated[
-        tuple[str, ...], Help("kinds of faults, separated by commas, or none", by_file=True)
+        tuple[str, ...],
+        Help(
+            "kinds of faults, separated by commas; none; or all, to let the seed choose a few", by_file=True
+        ),
     ] = ("partition", "kill", "pause", "clock")
     world: Annotated[
         str,
@@ -150,6 +164,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         tuple[str, ...] | None,
         Help(
             "obligations that shall not count, such as fault:clock (see `sunder docs verdicts`)", by_file=True
+        ),
+    ] = None
+    pace: Annotated[
+        Literal["planned", "watchful"] | None,
+        Help("when faults strike: at planned times, or as soon as clients are served again"),
+    ] = None
+    vary: Annotated[
+        tuple[str, ...] | None,
+        Help(
+            "settings that the seed chooses, such as nodes, concurrency, keys and options; or all",
+            by_file=True,
         ),
     ] = None
 

@@ -14,6 +14,7 @@ from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.core.client import METHODS, Client, check_attributes, has_leader
+from sunder.harness.core.maintenance import Operation, find_operations
 from sunder.workloads import WORKLOADS
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.workload import Workload
@@ -175,6 +176,11 @@ class Declaration:
     def knows_leader(cls) -> bool:
         """Whether the database can say which node leads."""
         return cls.defines("find_leader") or has_leader(cls.client_type())
+
+    @classmethod
+    def list_maintenance(cls) -> dict[str, Operation]:
+        """Returns the maintenance operations of the database and of its client, by name."""
+        return find_operations(cls, of_client=False) | find_operations(cls.client_type(), of_client=True)
 
     @classmethod
     def levels(cls) -> Mapping[str, Any]:

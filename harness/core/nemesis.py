@@ -13,6 +13,7 @@ from typing import Any, Literal, cast
 
 import msgspec
 
+from sunder.harness.core.cluster.administrator import Administrator
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.core.inspector import Inspector
@@ -20,7 +21,7 @@ from sunder.harness.core.plan import Budget
 from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
 from sunder.harness.core.world import Unsupported
-from sunder.history.op import LEFT_OUT, NEMESIS, PROBE, Op
+from sunder.history.op import LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
@@ -31,6 +32,7 @@ from sunder.nemeses.plan import continue_plan
 from sunder.nemeses.process import Kill, Restart
 from sunder.nemeses.schedule import LEFT_STARTING, TimedFault
 from sunder.nemeses.target import LAST, LEADER, is_late, nodes_in
+from sunder.nemeses.watchful import split_burst
 
 When = Literal["before", "after", "now"]
 
@@ -71,6 +73,7 @@ class Nemesis:
         self.targets = Targets(cluster.world, draw, inspector, self.planned, current)
         self._budget = Budget.of(cluster.test)
         self._unfinished = Unfinished(cluster, self._upcoming, lambda: self._overlaps)
+        self.administrator = Administrator(cluster, recorder)
         self._invoked = 0
         """The number of planned faults and heals so far."""
         # In a deterministic world, each fault ends before the next one begins, so that a run equals its replay.
@@ -94,7 +97,8 @@ class Nemesis:
             if self._world.now_ns() - self._looked_ns > RECENT_NS:
                 await self._record_state("before", op.index)
             done = await self._complete(op)
-            await self._record_state("after", op.index)
+            if op.meta.get("family") != MAINTENANCE:  # a fault may be due at once
+                await self._record_state("after", op.index)
         if not isinstance(op.value, Disruption | EndCustom | SettleRing):
             # A fault has ended, so heals that it may have prevented get another chance.
             for heal in self._unfinished.take_failed_heals():
@@ -113,7 +117,7 @@ class Nemesis:
     def record_left_out(self) -> None:
         """Records the planned faults that were never injected."""
         for left in self.planned[self._invoked :]:
-            if isinstance(left.fault, Disruption):
+            if isinstance(left.fault, Disruption) and left.fault.family != MAINTENANCE:
                 value = {"at_ns": left.time, **msgspec.to_builtins(left.fault)}
                 self._recorder.event(
                     Op(NEMESIS, "info", LEFT_OUT, None, value, meta={"family": left.fault.family})
@@ -128,8 +132,8 @@ class Nemesis:
         schedule, present = self._test.schedule, max(0, self._invoked - 1)
         if not self._overlaps:
             return ()
-        if schedule is None:
-            return self.planned[present:]
+        if schedule is None:  # the next burst of a watchful plan waits for the nodes anyway
+            return split_burst(self.planned[present:])[0]
         # A replay keeps the order of the events, so it waits for nodes that answered in time in the original run.
         planned = sorted(schedule.faults, key=lambda each: (each.time, each.order))[present:]
         return planned if planned and planned[0].left_starting else ()
@@ -147,11 +151,17 @@ class Nemesis:
         fault: Action = op.value
         if refusal := self._budget.refusal(fault):
             return op.complete_as("fail", error=refusal)
+        disturbs = fault.family != MAINTENANCE
+        if disturbs:
+            self.administrator.note_fault(is_active=True)
         try:
             evidence = await self._perform(fault)
+            self._note(op.f, fault, evidence)
         except Unsupported as problem:
             return op.complete_as("fail", error=str(problem))
-        self._note(op.f, fault, evidence)
+        finally:
+            if disturbs:
+                self.administrator.note_fault(is_active=bool(self.standing))
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._unfinished else {}
         return op.complete_as("ok", evidence, **meta)
 
@@ -170,6 +180,8 @@ class Nemesis:
                 return await self._unfinished.settle(fault)
             case Join() | Leave() | Replace():
                 return await self._cluster.database.change_members(self._cluster, fault)
+            case Custom() if fault.family == MAINTENANCE:
+                return await self.administrator.begin(fault)
             case Custom():
                 self._unfinished.expect_restart(fault)
                 return await inject_custom(fault, self._cluster)

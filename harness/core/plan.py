@@ -4,7 +4,9 @@ from collections.abc import Iterable, Iterator
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.core.test import Test
+from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
+from sunder.nemeses.maintenance import add_maintenance
 from sunder.nemeses.plan import Scope, budget, creeping, parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import nodes_in
@@ -45,18 +47,26 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         replaces=database.copies_min > 1 and not destructive,
         rejoins=database.defines("join"),
         leader=database.knows_leader(),
+        # Real nodes may not serve before the others are back, and a deterministic world waits for each restart.
+        staggers=test.world.simulated or not test.world.deterministic,
         keys=tuple(test.workload.keys(test.workload_options)) if is_sharded else (),
     )
     in_parts = destructive and not test.unrestricted and database.converges
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
-    return scheme(
-        swarm(test.families, Draws(test.seed)) if test.swarm else dict.fromkeys(test.families, 1),
+    families = tuple(family for family in test.families if family != MAINTENANCE)
+    planned = scheme(
+        swarm(families, Draws(test.seed)) if test.swarm else dict.fromkeys(families, 1),
         scope,
         [(max(begin, begin_ns), end) for begin, end in windows],
         interval_ns,
         draw,
         varied=test.swarm,
+        watchful=test.watchful and bool(families),
     )
+    if MAINTENANCE not in test.families:
+        return planned
+    targets = {name: operation.target for name, operation in database.list_maintenance().items()}
+    return add_maintenance(planned, targets, names, (begin_ns, test.time_ns), draw)
 
 
 def required_families(test: Test, planned: Iterable[TimedFault]) -> tuple[str, ...]:

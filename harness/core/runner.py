@@ -60,12 +60,14 @@ async def run_phases(session: Session) -> None:
         observation.start()
         await load.run()
         if session.test.ends_with_clients:  # a quick replay judges only these operations
+            await session.nemesis.administrator.finish()
             await observation.stop(wait=False)
             return
 
         # All faults end.
         session.recorder.begin("heal")
         await session.nemesis.heal_all()
+        await session.nemesis.administrator.finish()
 
         # The nodes repair their data, and serve clients again. Clients test this with a new key.
         session.recorder.begin("recovery")

@@ -160,7 +160,7 @@ def open_session(
     test, world = cluster.test, cluster.world
     draw, planned = Draws(test.seed), plan_faults(test)
     families = required_families(test, planned)
-    supports = {family: _find_support(cluster, family) for family in families}
+    supports = {family: find_support(cluster, family) for family in families}
     if test.schedule is None:
         _require_support(cluster, supports)
     header = _make_header(test, world.nodes, supports)
@@ -208,7 +208,8 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
     return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)
 
 
-def _find_support(cluster: Cluster, family: str) -> Support:
+def find_support(cluster: Cluster, family: str) -> Support:
+    """Returns how the nodes of this cluster get the faults of a family, or why they cannot."""
     fault = CUSTOM_FAULTS.get(family)
     if fault is None:
         return cluster.world.support(family)

@@ -63,6 +63,9 @@ class Test:
     """How long the nodes may repair each other before the final reads."""
     nemesis_interval_seconds: float | None = None
     """The mean time between bursts of faults. By default, the database chooses it."""
+    watchful: bool = False
+    """Whether each burst of faults strikes as soon as clients are served again. The interval then only limits how long
+    faults last."""
     swarm: bool = False
     """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
     creeping_rot: bool = False

@@ -50,6 +50,14 @@ class Cassandra(sunder.Database):
         own += "" if self.joins else f"initial_token: '{token}'\nauto_bootstrap: false\n"
         return {"cassandra.yaml": f"{SETTINGS}{own}seed_provider: [{{{seeds}}}]\n"}
 
+    @sunder.maintenance
+    def flush(self, cluster, node):
+        tool(cluster, node, "flush", "sunder")
+
+    @sunder.maintenance
+    def compact(self, cluster, node):
+        tool(cluster, node, "compact", "sunder")
+
     def leave(self, cluster, node):
         try:
             tool(cluster, node, "decommission", "--force")

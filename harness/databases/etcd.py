@@ -12,6 +12,14 @@ CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
 effect."""
 
+TUNING = {
+    "snapshot_count": "snapshot-count",
+    "backend_batch_limit": "backend-batch-limit",
+    "compaction_batch_limit": "experimental-compaction-batch-limit",
+    "election_ms": "election-timeout",
+}
+"""The flag for each option. It is given only if the option differs from etcd's default."""
+
 
 class Etcd(sunder.Database):
     packages = ("etcd-server", "etcd-client")
@@ -23,6 +31,17 @@ class Etcd(sunder.Database):
         sunder.ExpectedExit("membership", "member count is unequal"),
     )
 
+    snapshot_count = sunder.option("log entries between two snapshots", 100_000, varies=(10, 100, 1000))
+    backend_batch_limit = sunder.option(
+        "writes after which the database file is committed", 10_000, varies=(1, 100)
+    )
+    compaction_batch_limit = sunder.option(
+        "revisions that one step of a compaction removes", 1000, varies=(2, 10, 100)
+    )
+    election_ms = sunder.option(
+        "time without a leader after which a node starts an election", 1000, varies=(500,)
+    )
+
     def command(self, node, nodes):
         cluster = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)
         return (
@@ -30,7 +49,38 @@ class Etcd(sunder.Database):
             f"--initial-cluster-state {'existing' if self.joins else 'new'} "
             f"--listen-client-urls http://0.0.0.0:{node.port} --advertise-client-urls http://{node.address}:{node.port} "
             f"--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{node.address}:2380"
+            + "".join(
+                f" --{flag} {self.chosen[name]}" for name, flag in TUNING.items() if name in self.chosen
+            )
         )
+
+    @sunder.maintenance
+    def compact(self, cluster, node):
+        client = cluster.connect(node)
+        revision = client.ask("kv/range", {"key": "AA=="})["header"]["revision"]
+        client.ask("kv/compaction", {"revision": revision, "physical": True})
+
+    @sunder.maintenance
+    def defragment(self, cluster, node):
+        cluster.connect(node).ask("maintenance/defragment", {})
+
+    @sunder.maintenance
+    def save_snapshot(self, cluster, node):
+        download_snapshot(cluster.connect(node))
+
+    @sunder.maintenance(on="follower")
+    def move_leader(self, cluster, node):
+        status = cluster.connect(node).ask("maintenance/status", {})
+        if status.get("leader") == status["header"]["member_id"]:
+            return False
+        cluster.connect().ask("maintenance/transfer-leadership", {"targetID": status["header"]["member_id"]})
+        return True
+
+    @sunder.maintenance
+    def expire_lease(self, cluster, node):
+        client = cluster.connect(node)
+        lease = client.ask("lease/grant", {"TTL": 2})["ID"]
+        client.ask("kv/put", {"key": encode_value(f"leased-{lease}"), "value": "AA==", "lease": lease})
 
     def leave(self, cluster, node):
         remove(cluster.connect(), node)
@@ -43,12 +93,9 @@ class Etcd(sunder.Database):
         return [each.get("name") for each in members(cluster.connect())]
 
     def back_up(self, cluster):
-        client, parts = cluster.connect(), []
+        client = cluster.connect()
         client.ask("kv/range", {"key": "AA=="})  # after this read, the node has every earlier write
-        client.http.request("POST", "/v3/maintenance/snapshot", "{}")
-        for line in client.http.getresponse():
-            parts.append(b64decode(json.loads(line)["result"]["blob"]))
-        return b"".join(parts)
+        return download_snapshot(client)
 
     def restore(self, cluster, backup):
         for node in cluster.nodes:
@@ -62,6 +109,11 @@ class Etcd(sunder.Database):
             cluster.run(node, "env", "ETCDCTL_API=3", *restore.split())
         for node in cluster.nodes:
             cluster.start(node)
+
+
+def download_snapshot(client):
+    client.http.request("POST", "/v3/maintenance/snapshot", "{}")
+    return b"".join(b64decode(json.loads(line)["result"]["blob"]) for line in client.http.getresponse())
 
 
 def members(client):

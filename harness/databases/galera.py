@@ -96,6 +96,14 @@ class Client(sunder.Client):
             cursor.execute(statement, values or None)
             return cursor.fetchall()
 
+    @sunder.maintenance
+    def rebuild_table(self):
+        self.ask("OPTIMIZE TABLE sunder.sums")
+
+    @sunder.maintenance
+    def flush_tables(self):
+        self.ask("FLUSH TABLES")
+
     def add(self, key, amount):
         self.db.begin()
         lock = "FOR UPDATE" if self.lock == "for-update" else ""

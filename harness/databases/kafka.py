@@ -3,7 +3,7 @@
 import json
 import time
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import sunder
@@ -19,6 +19,9 @@ min.insync.replicas=2
 offsets.topic.num.partitions=1
 broker.session.timeout.ms=3000
 broker.heartbeat.interval.ms=500
+log.roll.ms={roll_ms}
+log.index.interval.bytes={index_interval_bytes}
+metadata.log.max.record.bytes.between.snapshots={snapshot_bytes}
 """
 
 DISK = "c3VuZGVyLWRpc2st"
@@ -38,6 +41,12 @@ class Kafka(sunder.Database):
         sunder.ExpectedExit("kill", "unable to register with the controller quorum"),
     )
     excluded_faults = {"power": "this database relies on its replicas, and rarely syncs its disk"}
+    nodes_min = 3
+    roll_ms = sunder.option("age at which a partition begins a new segment", 604_800_000, varies=(500, 5000))
+    index_interval_bytes = sunder.option(
+        "bytes of records between two entries of the index", 4096, varies=(4,)
+    )
+    snapshot_bytes = sunder.option("bytes of metadata between two snapshots", 20_971_520, varies=(512, 8192))
 
     def command(self, node, nodes):
         first = ",".join(f"{number(each)}@{each.address}:9093:{DISK}{number(each):04}AA" for each in nodes)
@@ -48,7 +57,27 @@ class Kafka(sunder.Database):
     def files(self, node, nodes):
         controllers = ",".join(f"{each.address}:9093" for each in nodes)
         own = {"node": node, "number": number(node), "controllers": controllers, "data": self.data}
+        own |= {name: getattr(self, name) for name in ("roll_ms", "index_interval_bytes", "snapshot_bytes")}
         return {"kafka.properties": SETTINGS.format(**own)}
+
+    @sunder.maintenance
+    def elect_preferred_leaders(self, cluster, node):
+        admin = administer(node)
+        errors = admin.elect_leaders(ElectionType.PREFERRED, request_timeout=10).result(15)
+        return any(error is None for error in errors.values())
+
+    @sunder.maintenance
+    def create_and_drop(self, cluster, node):
+        admin, name = administer(node), f"scratch{time.monotonic_ns()}"
+        admin.create_topics([NewTopic(name, 2, 2)], request_timeout=10)[name].result(15)
+        admin.delete_topics([name], request_timeout=10)[name].result(15)
+
+    @sunder.maintenance
+    def move_partition(self, cluster, node):
+        """Gives the first partition the node and its successors as replicas."""
+        brokers = sorted(map(number, cluster.members))
+        first = brokers.index(number(node))
+        self.reassign(cluster, {"partition0": [*brokers[first:], *brokers[:first]][:3]})
 
     def leave(self, cluster, node):
         self.share(cluster)
@@ -73,11 +102,7 @@ class Kafka(sunder.Database):
         for i in range(self.test.keys):
             first = i % len(brokers)
             wanted[f"partition{i}"] = [*brokers[first:], *brokers[:first]][:3]
-        parts = [{"topic": name, "partition": 0, "replicas": replicas} for name, replicas in wanted.items()]
-        plan = json.dumps({"version": 1, "partitions": parts})
-        cluster.write(cluster.members[0], "/tmp/plan.json", plan.encode())
-        execute = ("--reassignment-json-file", "/tmp/plan.json", "--execute")
-        self.tool(cluster, "reassign.ReassignPartitionsCommand", *execute)
+        self.reassign(cluster, wanted)
         producer, end = cluster.connect().producer, time.monotonic() + self.restart_seconds
         while any(
             {*producer.list_topics(name, 5).topics[name].partitions[0].isrs} != {*replicas}
@@ -86,6 +111,14 @@ class Kafka(sunder.Database):
             if time.monotonic() > end:
                 raise TimeoutError("the new replicas do not have all records yet")
             time.sleep(0.2)
+
+    def reassign(self, cluster, wanted):
+        """Begins to move topics to other replicas."""
+        parts = [{"topic": name, "partition": 0, "replicas": replicas} for name, replicas in wanted.items()]
+        plan = json.dumps({"version": 1, "partitions": parts})
+        cluster.write(cluster.members[0], "/tmp/plan.json", plan.encode())
+        execute = ("--reassignment-json-file", "/tmp/plan.json", "--execute")
+        self.tool(cluster, "reassign.ReassignPartitionsCommand", *execute)
 
     def tool(self, cluster, name, *words):
         """Runs one of Kafka's command line tools."""
@@ -97,7 +130,7 @@ class Kafka(sunder.Database):
         return True  # do not wait for a leader, because there is none before `set_up` creates the topics
 
     def set_up(self, cluster):
-        admin = AdminClient({"bootstrap.servers": f"{cluster.nodes[0].address}:{self.port}"})
+        admin = administer(cluster.nodes[0])
         topics = [NewTopic(f"partition{i}", 1, 3) for i in range(self.test.keys)]
         for created in admin.create_topics(topics).values():
             problem = created.exception(30)
@@ -105,6 +138,10 @@ class Kafka(sunder.Database):
             # created the topic.
             if problem and problem.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
                 raise problem
+
+
+def administer(node):
+    return AdminClient({"bootstrap.servers": f"{node.address}:{node.port}", "log_level": 0})
 
 
 def number(node):

@@ -16,10 +16,12 @@ ONCE = {"allow_reconnect": False, "max_reconnect_attempts": 1, "reconnect_time_w
 class Nats(sunder.Database):
     packages = ("nats-server",)
     port = 4222
+    nodes_min = 2
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
     sync_interval = sunder.option(
         "how often NATS syncs its files; needs version 2.10 or later", "2m", "always"
     )
+    history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))
 
     def command(self, node, nodes):
         return "nats-server --config nats.conf"
@@ -35,6 +37,33 @@ class Nats(sunder.Database):
             f"cluster {{ name: sunder, port: 6222, routes: [{routes}] }}\n"
             f"accounts {{ $SYS {{ users: [{json.dumps(OPERATOR)}] }} }}\n"
         }
+
+    @sunder.maintenance
+    async def move_leader(self, cluster, node):
+        await manage(await cluster.connect(node), "STREAM.LEADER.STEPDOWN.KV_sunder")
+
+    @sunder.maintenance
+    async def move_meta_leader(self, cluster, node):
+        if error := (await operate(cluster, "$JS.API.META.LEADER.STEPDOWN")).get("error"):
+            raise RuntimeError(error["description"])
+
+    @sunder.maintenance
+    async def update_stream(self, cluster, node):
+        client = await cluster.connect(node)
+        config = (await manage(client, "STREAM.INFO.KV_sunder"))["config"]
+        await manage(
+            client, "STREAM.UPDATE.KV_sunder", config | {"description": f"changed through {node.name}"}
+        )
+
+    @sunder.maintenance
+    async def create_and_drop(self, cluster, node):
+        client = await cluster.connect(node)
+        await manage(
+            client, "STREAM.CREATE.scratch", {"name": "scratch", "num_replicas": min(3, len(cluster.nodes))}
+        )
+        await client.stream.publish("scratch", b"1")
+        await manage(client, "STREAM.PURGE.scratch")
+        await manage(client, "STREAM.DELETE.scratch")
 
     async def leave(self, cluster, node):
         servers = await self.servers(cluster)
@@ -68,13 +97,22 @@ class Nats(sunder.Database):
         # Creating the bucket fails until enough nodes have joined. If an earlier bucket was lost, the new one is empty,
         # so reads will show the loss.
         await client.stream.create_key_value(
-            KeyValueConfig("sunder", replicas=copies, storage=StorageType.FILE)
+            KeyValueConfig("sunder", replicas=copies, history=self.history, storage=StorageType.FILE)
         )
         return True
 
 
 def node_of(server):
     return server.partition("+")[0]
+
+
+async def manage(client, subject, request=None):
+    """Sends a request to the API of JetStream, and returns the answer."""
+    content = json.dumps(request).encode() if request else b""
+    answer = json.loads((await client.server.request(f"$JS.API.{subject}", content, 5)).data)
+    if "error" in answer:
+        raise RuntimeError(answer["error"]["description"])
+    return answer
 
 
 async def operate(cluster, subject, request=None):

@@ -26,7 +26,11 @@ postgresql:
   pgpass: /tmp/pgpass
   pg_hba: [host all all 0.0.0.0/0 trust, host replication all 0.0.0.0/0 trust, local all all trust]
   authentication: {{superuser: {{username: postgres}}, replication: {{username: postgres}}}}
-  parameters: {{unix_socket_directories: /tmp, shared_buffers: 32MB}}
+  parameters:
+    unix_socket_directories: /tmp
+    shared_buffers: {shared_buffers}
+    max_wal_size: {max_wal_size}
+    autovacuum_naptime: {autovacuum_naptime}
 """
 
 
@@ -40,6 +44,9 @@ class Patroni(sunder.Database):
     nemesis_interval_seconds = 30.0  # Patroni replaces a dead primary after 20 s
     guarantees = {"append": "serializable"}
     synchronous_mode = sunder.option("each commit waits for a replica", True)
+    shared_buffers = sunder.option("memory for pages", "32MB", varies=("1MB",))
+    max_wal_size = sunder.option("size of the log at which a checkpoint begins", "1GB", varies=("32MB",))
+    autovacuum_naptime = sunder.option("time between two looks for dead rows", "1min", varies=("1s",))
 
     def command(self, node, nodes):
         coordinator = etcd.Etcd()
@@ -50,7 +57,30 @@ class Patroni(sunder.Database):
 
     def files(self, node, nodes):
         chosen = {"data": self.data, "synchronous_mode": str(self.synchronous_mode).lower()}
+        chosen |= {
+            name: getattr(self, name) for name in ("shared_buffers", "max_wal_size", "autovacuum_naptime")
+        }
         return {"patroni.yaml": SETTINGS.format(node=node, **chosen)}
+
+    @sunder.maintenance
+    def checkpoint(self, cluster, node):
+        cluster.connect(node).db.execute("CHECKPOINT")
+
+    @sunder.maintenance(on="leader")
+    def switch_log(self, cluster, node):
+        cluster.connect(node).db.execute("SELECT pg_switch_wal()")
+
+    @sunder.maintenance(on="leader")
+    def vacuum(self, cluster, node):
+        cluster.connect(node).db.execute("VACUUM (FREEZE, ANALYZE) lists")
+
+    @sunder.maintenance(on="leader")
+    def rewrite_table(self, cluster, node):
+        cluster.connect(node).db.execute("VACUUM FULL lists")
+
+    @sunder.maintenance(on="leader")
+    def reindex(self, cluster, node):
+        cluster.connect(node).db.execute("REINDEX TABLE CONCURRENTLY lists")
 
     def leave(self, cluster, node):
         cluster.stop(node)

@@ -35,6 +35,10 @@ class Rabbitmq(sunder.Database):
         )
         return {"rabbitmq.conf": f"loopback_users = none\ncluster_partition_handling = ignore\n{peers}"}
 
+    @sunder.maintenance
+    def rebalance(self, cluster, node):
+        control(cluster, "rabbitmq-queues", "rebalance", "quorum")
+
     def leave(self, cluster, node):
         cluster.stop(node)  # RabbitMQ forgets only nodes that do not run
         try:

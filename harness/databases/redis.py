@@ -21,6 +21,10 @@ class Redis(sunder.Database):
     packages = ("redis-server",)
     port = 6379
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
+    rewrite_bytes = sunder.option("size from which Redis rewrites its log", 64 << 20, varies=(1024, 65_536))
+    backlog_bytes = sunder.option(
+        "writes that a primary keeps for replicas that lag behind", 1 << 20, varies=(16_384,)
+    )
 
     def command(self, node, nodes):
         return "redis-server sentinel.conf --sentinel & exec redis-server redis.conf"
@@ -28,6 +32,7 @@ class Redis(sunder.Database):
     def files(self, node, nodes):
         primary, majority = nodes[0], len(nodes) // 2 + 1
         config = f"bind 0.0.0.0\nprotected-mode no\ndir {self.data}\nappendonly yes\nappendfsync always\nrepl-diskless-sync-delay 0\n"
+        config += f"auto-aof-rewrite-min-size {self.rewrite_bytes}\nrepl-backlog-size {self.backlog_bytes}\n"
         sentinel = (
             f"protected-mode no\nsentinel monitor main {primary.address} {self.port} {majority}\n"
             "sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 2000\n"
@@ -59,6 +64,14 @@ class Client(sunder.Client):
         return (
             status["master_host"] if status.get("master_link_status") == "up" else status["role"] == "master"
         )
+
+    @sunder.maintenance
+    def rewrite_log(self):
+        self.db.bgrewriteaof()
+
+    @sunder.maintenance
+    def save_snapshot(self):
+        self.db.bgsave()
 
     def read(self, key):
         # Redis treats GETEX as a write, so replicas refuse it and only a primary answers.

@@ -13,6 +13,13 @@ class Zookeeper(sunder.Database):
     packages = ("zookeeper",)
     port = 2181
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
+    snap_count = sunder.option("transactions between two snapshots", 100_000, varies=(10, 100, 1000))
+    commit_log_count = sunder.option(
+        "transactions that a leader keeps in memory for nodes that lag behind", 500, varies=(1, 50)
+    )
+    preallocation_kb = sunder.option(
+        "space that is reserved for the transaction log", 65_536, varies=(16, 1024)
+    )
 
     def command(self, node, nodes):
         server = "-Dzookeeper.skipACL=yes org.apache.zookeeper.server.quorum.QuorumPeerMain"
@@ -21,7 +28,25 @@ class Zookeeper(sunder.Database):
     def files(self, node, nodes):
         limits = "tickTime=500\ninitLimit=20\nsyncLimit=5\nadmin.enableServer=false\n"
         changeable = "reconfigEnabled=true\nstandaloneEnabled=false\n"
-        return {"zoo.cfg": "\n".join([f"dataDir={self.data}\n{limits}{changeable}", *map(member, nodes)])}
+        tuning = f"snapCount={self.snap_count}\ncommitLogCount={self.commit_log_count}\npreAllocSize={self.preallocation_kb}\n"
+        return {
+            "zoo.cfg": "\n".join([f"dataDir={self.data}\n{limits}{changeable}{tuning}", *map(member, nodes)])
+        }
+
+    @sunder.maintenance
+    def purge_logs(self, cluster, node):
+        cluster.run(node, "java", "-Xmx64m", "org.apache.zookeeper.server.PurgeTxnLog", self.data, "-n", "3")
+
+    @sunder.maintenance
+    def create_and_drop(self, cluster, node):
+        db = cluster.connect(node).db
+        tree = db.create("/scratch-", sequence=True)
+        db.create(f"{tree}/child")
+        db.delete(tree, recursive=True)
+
+    @sunder.maintenance
+    def end_session(self, cluster, node):
+        cluster.connect(node).db.create("/ephemeral-", ephemeral=True, sequence=True)
 
     def leave(self, cluster, node):
         cluster.connect().db.reconfig(joining=None, leaving=number(node), new_members=None)

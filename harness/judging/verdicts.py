@@ -165,7 +165,7 @@ def _failures_in(history: History) -> Iterator[Failure]:
             yield Failure(event.error or "no reason was recorded", event.value is not False)
     # In a large history, look for errors only in the operations that inject faults, to save time.
     few = history.large or not history.mentions("harness_error")
-    for op in history.nemesis if few else history.operations:
+    for op in history.harness_operations if few else history.operations:
         if op.complete and op.complete.meta.get("harness_error"):
             yield Failure(op.complete.error or f"{op.f} could not be injected")
 

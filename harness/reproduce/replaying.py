@@ -28,6 +28,7 @@ from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
 from sunder.history.journal import read_journal
+from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
@@ -137,7 +138,8 @@ def _compare(source: Input, attempts: Iterable[Result]) -> Result:
 
 def find_ineffective_faults(result: Result) -> dict[int, str]:
     """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
-    made = (o for o in result.history.nemesis if o.f in FAMILY_OF and o.parent is None)
+    own = (o for o in result.history.harness_operations if o.process == NEMESIS)
+    made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
     idle = faults_without_effect(result.history)
     return {number: o.f for number, o in enumerate(made, 1) if o.index in idle}
 

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import pacing
@@ -150,7 +150,7 @@ class Minimiser:
 
     def _coarse(self) -> None:
         """Removes large parts of the schedule first, such as everything after the failure or the operations on other keys."""
-        self._try(_with_constants(self.best, {}), "changed constants")
+        self._try(_with_tuning(self.best, {}), "changed constants")
         guesses = (msgspec.structs.replace(guess, config=self.best.config) for guess in self.guesses)
         if not any(self._try(guess, "everything but the witness") for guess in guesses):
             self._cut()
@@ -196,16 +196,16 @@ class Minimiser:
         _fewer(lambda: select(self.best), lambda gone: self._try(without(self.best, gone), step))
 
     def _simple(self) -> None:
-        """Simplifies the schedule: removes links and nodes from faults, and resets changed constants."""
+        """Simplifies the schedule: removes links and nodes from faults, and resets options that tune the database."""
         for number in range(len(self.best.faults)):
             for field in ("blocked", "links", "nodes"):
                 self._narrow(number, field)
-        _fewer(lambda: list(constants(self.best)), self._reset)
+        _fewer(lambda: list(read_tuning(self.best)), self._reset)
 
     def _reset(self, names: Sequence[str]) -> bool:
-        """Resets some of the store's constants to their defaults."""
-        left = {name: value for name, value in constants(self.best).items() if name not in names}
-        return self._try(_with_constants(self.best, left), "a changed constant")
+        """Resets some options to their defaults."""
+        left = {name: value for name, value in read_tuning(self.best).items() if name not in names}
+        return self._try(_with_tuning(self.best, left), "a changed constant")
 
     def _narrow(self, number: int, field: str) -> None:
         """Removes links or nodes from one field of a fault."""
@@ -298,15 +298,10 @@ def part(
     return pacing.reconnect_events(fewer, schedule)
 
 
-def constants(schedule: Schedule) -> dict[str, int]:
-    """Returns the store's constants that the run changed (docs/reference/rare-branches.md)."""
-    return rare_branches.recorded_constants(schedule.config)
-
-
-def _with_constants(schedule: Schedule, values: Mapping[str, int]) -> Schedule:
-    if constants(schedule) == values:
+def _with_tuning(schedule: Schedule, values: Mapping[str, Any]) -> Schedule:
+    if (tuning := read_tuning(schedule)) == values:
         return schedule
-    options = {name: v for name, v in schedule.config.get("options", {}).items() if "." not in name}
+    options = {name: v for name, v in schedule.config.get("options", {}).items() if name not in tuning}
     return msgspec.structs.replace(schedule, config={**schedule.config, "options": {**options, **values}})
 
 

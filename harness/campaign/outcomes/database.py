@@ -423,12 +423,10 @@ class Outcomes:
         )
         return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
 
-    def never(self, night: Night) -> list[str]:
-        """Returns the situations that should occur in a night, but did not occur in any job without a planted bug."""
-        found = self._ask(
-            "SELECT name FROM situation WHERE night = ? AND NOT reached ORDER BY rowid", night.id
-        )
-        return [str(name) for (name,) in found]
+    def list_situations(self, night: Night) -> dict[str, bool]:
+        """Returns the situations that should occur in a night, and whether each did in a job without a planted bug."""
+        found = self._ask("SELECT name, reached FROM situation WHERE night = ? ORDER BY rowid", night.id)
+        return {str(name): bool(reached) for name, reached in found}
 
     def rows(self, night: Night, most: int = -1) -> list[Row]:
         """Returns the outcomes of a night: failures first, and jobs with a planted bug last. Jobs with the same

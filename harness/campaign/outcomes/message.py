@@ -69,6 +69,10 @@ def rest(s: Summary) -> str:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
         parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown jobs")
+    if s.unreached:
+        parts.append(
+            f"never reached: {join_items([name.replace(':', '', 1) for name in s.unreached], NAMED_MAX)}"
+        )
     if s.is_masked and not s.red:
         parts.append("bugs of the main branch may hide new ones, so fix them first")
     if s.not_run:

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
-from sunder.harness.campaign import small_runs
+from sunder.harness.campaign import reach, small_runs
 from sunder.harness.campaign.outcomes import exports, message
 from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night, Outcomes, Row, run_name
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
@@ -35,6 +35,7 @@ JOBS_MAX = 20_000
 OPEN_JOBS_MAX = 12
 """The maximum number of jobs in a list that is expanded when the page opens. Longer lists are folded."""
 OUTAGES_SHOWN = 10
+REACHED_SHOWN = 40
 _BAD = PRECEDENCE[:3]
 
 
@@ -155,8 +156,26 @@ def _render_coverage(s: Summary) -> Markup:
         el("p", f"{count(s.repeated, 'job')} ran twice and gave the same history, byte for byte.")
         if s.repeated
         else None,
-        el("p", f"Never happened in this night: {'; '.join(s.never)}.") if s.never else None,
+        _render_reach(s),
     )
+
+
+def _render_reach(s: Summary) -> Markup | None:
+    """Returns a table of the faults, maintenance operations, settings and situations that the night reached or missed."""
+    groups: dict[str, dict[bool, list[str]]] = {}
+    for situation, reached in s.situations.items():
+        kind, name = reach.split_name(situation)
+        groups.setdefault(kind, {True: [], False: []})[reached].append(name)
+    rows = [
+        {
+            "Kind": title,
+            "Reached": join_items(groups[kind][True], REACHED_SHOWN) or "—",
+            "Never happened in this night": "; ".join(groups[kind][False]) or "—",
+        }
+        for kind, title in reach.KINDS.items()
+        if kind in groups
+    ]
+    return table(rows) if rows else None
 
 
 def _words(counts: Counts) -> str:

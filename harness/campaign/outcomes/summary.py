@@ -11,6 +11,7 @@ from types import MappingProxyType
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign import reach
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes.database import (
@@ -90,11 +91,21 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
-    never: tuple[str, ...] = ()
-    """The situations that should occur at least once in a night, but did not."""
+    situations: Mapping[str, bool] = MappingProxyType({})
+    """The situations that should occur at least once in a night, and whether each did (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
     """Maps the digest of each configuration to its settings as the user chose them for this night, including paths and
     hosts."""
+
+    @property
+    def never(self) -> list[str]:
+        """The situations that did not occur."""
+        return [name for name, reached in self.situations.items() if not reached]
+
+    @property
+    def unreached(self) -> list[str]:
+        """The faults and maintenance operations that the seeds could choose, and that had no effect in any job."""
+        return [name for name in self.never if reach.split_name(name)[0] in reach.REQUIRED]
 
     @property
     def red(self) -> list[Entry]:
@@ -175,7 +186,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def unproven(self) -> list[str]:
         """The configurations and planted bugs that the night did not test enough."""
         missed = (bug for bug, counts in self.planted.items() if self.left and Valid.INVALID not in counts)
-        return [*self.undecided, *self.not_run, *missed]
+        return [*self.undecided, *self.not_run, *missed, *self.unreached]
 
     @property
     def verdict(self) -> Valid:
@@ -249,7 +260,7 @@ def summarise(
         untested=untested,
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
-        never=tuple(outcomes.never(night)),
+        situations=outcomes.list_situations(night),
         settings=settings,
     )
 

@@ -1,4 +1,4 @@
-"""`sunder campaign`: runs all jobs of a campaign file and summarises the night."""
+"""`sunder campaign`: runs all jobs of a campaign, and summarises the night."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import conclusion, config
+from sunder.harness.campaign import conclusion, config, unaimed
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.outcomes import exports, message, pages, summary, webhook
 from sunder.harness.campaign.versions import Releases, find_branch_point, parse_releases
@@ -39,7 +39,11 @@ every PAGE_SECONDS."""
 
 
 @click.command()
-@click.argument("file", type=FILE, metavar="FILE")
+@click.argument("file", type=FILE, metavar="[FILE]", required=False)
+@option(
+    "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
+)
+@option("--client", "the same for your own database: the Python file with its client", "FILE")
 @with_plugins
 @option("--budget", "end after this time, such as 6h", "DURATION")
 @with_workers
@@ -67,7 +71,9 @@ every PAGE_SECONDS."""
 @with_user_settings
 @option("--dry-run", "list the jobs and run nothing")
 def campaign(
-    file: Path,
+    file: Path | None,
+    system: str | None,
+    client: Path | None,
     budget: str | None,
     workers: int | None,
     cluster: str | None,
@@ -82,12 +88,16 @@ def campaign(
 
     FILE lists the configurations and seeds; each combination of the two is a job. Each result is stored
     immediately, so --resume can continue a stopped campaign. At the end, failures are shrunk and grouped into bugs.
+    Without a FILE, name only the database: sunder then chooses everything else, and runs for an hour.
 
     \b
+        sunder campaign --system etcd --budget 1h
         sunder campaign nightly.yaml --budget 6h
         sunder campaign nightly.yaml --resume
         sunder campaign nightly.yaml --cluster tcp://scheduler:8786
     """
+    if sum(each is not None for each in (file, system, client)) != 1:
+        raise UsageError("say what to test: give one of a campaign file, --system NAME and --client FILE")
     if cluster is not None and workers is not None:
         raise UsageError(
             "--workers is for this machine, but the jobs run on --cluster: leave one of them out"
@@ -97,14 +107,17 @@ def campaign(
     if releases is not None:
         os.environ[releases.variable] = releases.names[-1]  # nights test the last version
     address = webhook_url if webhook_url is not None else os.environ.get(webhook.VARIABLE)
-    plan = config.read(file, webhook=address, **own)
+    if file is not None:
+        plan = config.read(file, webhook=address, **own)
+    else:
+        plan = unaimed.make_plan(system or plugins.system_in(str(client)), budget, webhook=address, **own)
     plan = msgspec.structs.replace(
         plan,
         budget_seconds=config.budget_of(budget) if budget is not None else plan.budget_seconds,
         workers=None if cluster else workers or plan.workers,
     )
-    for system, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
-        screen.note(f"skipping {system}: {reason}")
+    for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
+        screen.note(f"skipping {name}: {reason}")
     if dry_run:
         jobs = plan.jobs(int(time.time()))
         for label, seeds in Counter(job.label for job in jobs.values()).items():
@@ -112,13 +125,18 @@ def campaign(
         screen.note(f"{len(plan.configurations)} configurations, {len(jobs)} jobs; nothing was run")
         return exits.VALID
     options = {
+        "--system": system,
+        "--client": client and str(client),
+        "--budget": None if file else budget,
         "--cluster": cluster,
         "--versions": versions,
         "--since": since,
         **{f"--{BY_KEY[key].name}": value for key, value in own.items()},
     }
     flags = [word for option, value in options.items() if value is not None for word in (option, value)]
-    resuming = shlex.join(["sunder", "campaign", str(file), *flags, *plugins.words(), "--resume"])
+    resuming = shlex.join(
+        ["sunder", "campaign", *([str(file)] if file else []), *flags, *plugins.words(), "--resume"]
+    )
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
         closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
@@ -143,7 +161,7 @@ def campaign(
             lost = running.unsaved
             last = [exits.OF[lost.verdict]] if lost is not None and lost.job.settings.mutant is None else []
             return exits.worst([code, exits.HARNESS_ERROR, *last])
-        if running.left:
+        if running.left and file is not None:  # otherwise, the budget is meant to end the night
             screen.note(f"the budget is spent; {running.left} jobs were not run: continue with `{resuming}`")
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import secrets
 import signal
 import subprocess
 import sys
@@ -15,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 
 from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Valid
@@ -29,6 +27,7 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
+from sunder.harness.config.variation import draw_settings
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.progress import Progress
 from sunder.harness.judging import run_files
@@ -43,8 +42,8 @@ from sunder.harness.results.wording import count
 from sunder.history.history import History
 
 GROUPS = {
-    "What to test": "system options client plugins workload checkers waive preset mutant",
-    "Faults": "nemesis nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
+    "What to test": "system options client plugins workload checkers waive vary preset mutant",
+    "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose containers leave_running",
     "Kubernetes": "kubernetes manifest context namespace service operator helper_image",
@@ -121,8 +120,7 @@ def run(
     settings = configuration.resolve(flags, os.environ, file, file_name=str(config))
     if settings.mutant is not None and apply.current() is None:
         return repeat_with_mutant(settings.mutant)
-    if settings.seed is None:
-        settings = msgspec.structs.replace(settings, seed=secrets.randbits(32))
+    settings = draw_settings(settings)
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json)
 
 

@@ -11,12 +11,13 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.cli.settings_options import with_user_settings
 from sunder.harness.common import exits, screen
+from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import emitting, inputs, replaying, smallest
-from sunder.harness.reproduce.shrinking import Shrunk, constants
+from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.nemeses.schedule import TimedFault, TimedOp
@@ -90,8 +91,8 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
         screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule.nodes)}")
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
-    for name, value in constants(shrunk.schedule).items():
-        screen.prose(f"    with the store's constant {name} = {value}")
+    for name, value in read_tuning(shrunk.schedule).items():
+        screen.prose(f"    with the option {name} = {value}")
     running.print_verdict(last)
     if not world.deterministic:
         repeated = (

@@ -1,6 +1,6 @@
 """The first phase of a run: clients send operations while faults strike."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -11,6 +11,7 @@ from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
+from sunder.nemeses.watchful import follow_bursts
 
 GRACE_NS = 5_000_000_000
 """How long to wait for the last operations."""
@@ -20,6 +21,10 @@ LATE_NS = 10_000_000_000
 
 LATENESS_NS_MAX = 750_000_000
 """How late a fault of the user's script may be before it delays the later ones. Each injection takes a moment."""
+
+SERVED_SECONDS = 0.5
+SERVED_MIN, SERVED_MAX = 5, 100
+"""A watchful nemesis strikes when the operations of SERVED_SECONDS have succeeded, but within these limits."""
 
 
 class Load:
@@ -33,7 +38,7 @@ class Load:
         _, self._until_seconds = next(session.seeds)
         # On real nodes, a slow injection postpones the later random faults, and those that miss the end are left out.
         self._is_unhurried = test.script is None and not test.world.simulated
-        self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
+        self._faults_end_ns = test.time_ns + (0 if self._is_unhurried or test.watchful else LATE_NS)
         self._interpreter = Interpreter(
             session.world,
             self._generator(),
@@ -57,7 +62,8 @@ class Load:
         # Return to the run's first seed, which decides the operations after the heal. A replay has only this seed, and
         # must choose the same operations.
         session.draw.reseed(self._test.seed)
-        if self._test.schedule is None:
+        # A watchful plan has more faults than any database has time for.
+        if self._test.schedule is None and not self._test.watchful:
             session.nemesis.record_left_out()
 
     def continue_with_next_seed(self) -> None:
@@ -104,5 +110,14 @@ class Load:
         )
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
+        if self._test.watchful:
+            return follow_bursts(planned, self._watch_service, unhurried=self._is_unhurried)
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))
         return follow_schedule(schedule, unhurried=self._is_unhurried)
+
+    def _watch_service(self) -> Callable[[], bool]:
+        """Returns a function that says whether clients have been served from now on. Reads alone do not count."""
+        recorder = self._session.recorder
+        served, writes = recorder.counts["ok"], recorder.writes
+        needed = min(max(SERVED_MIN, self._test.rate * SERVED_SECONDS), SERVED_MAX)
+        return lambda: recorder.counts["ok"] - served >= needed and (recorder.writes > writes or not writes)

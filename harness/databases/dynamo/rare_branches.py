@@ -123,6 +123,7 @@ def constant_options() -> dict[str, Option]:
             low=c.low,
             high=max(c.high, c.default),
             by_file=True,
+            is_tuning=True,
             only_in="" if c.name.startswith(CONFIG) else "simulator",
         )
         for c in constants().values()

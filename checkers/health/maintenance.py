@@ -1,0 +1,80 @@
+"""Proves that the maintenance operations of a run took place, such as compactions.
+
+The nemesis only begins them. Each attempt ends with an observation `maintenance`. An attempt may fail, because faults
+strike during it. But an operation that never works has tested nothing.
+"""
+
+from collections import defaultdict
+
+import msgspec
+
+from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet
+from sunder.history.history import History
+from sunder.history.op import MAINTENANCE
+
+OBLIGATION = f"fault:{MAINTENANCE}"
+
+ATTEMPTS_MAX = 2
+"""An operation that has failed this often without a fault, and has never succeeded, keeps the obligation open."""
+
+MISTAKES = (
+    "ImportError",
+    "ModuleNotFoundError",
+    "NameError",
+    "AttributeError",
+    "NotImplementedError",
+    "TypeError",
+)
+"""Exceptions that show a mistake in the user's code, and not in the database."""
+
+
+class Attempt(msgspec.Struct, frozen=True, kw_only=True):
+    """The value of an observation `maintenance`, which is recorded when the attempt ends."""
+
+    operation: str
+    began_ns: int
+    error: str = ""
+    was_idle: bool = False
+    """Whether the operation said that it had nothing to do."""
+    was_calm: bool = False
+    """Whether no fault was active during the attempt, or shortly before it."""
+
+    @property
+    def has_worked(self) -> bool:
+        return not (self.error or self.was_idle)
+
+
+def group_attempts(history: History) -> dict[str, list[Attempt]]:
+    """Returns the attempts of each operation. Raises Undecidable if one of them is damaged."""
+    found = defaultdict[str, list[Attempt]](list)
+    for op in history.select_observations(MAINTENANCE):
+        try:
+            attempt = msgspec.convert(op.value, Attempt)
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"an observation `{MAINTENANCE}` is malformed: {problem}") from None
+        found[attempt.operation].append(attempt)
+    return dict(sorted(found.items()))
+
+
+def list_failed(history: History) -> dict[str, list[Attempt]]:
+    """Returns the attempts of the operations that have never worked."""
+    attempts = group_attempts(history)
+    return {name: own for name, own in attempts.items() if not any(each.has_worked for each in own)}
+
+
+def prove_maintenance(history: History) -> Proof:
+    """At least one operation must have worked, and none may be broken."""
+    attempts, failed = group_attempts(history), list_failed(history)
+    if not attempts:
+        return mark_unmet(OBLIGATION, "no maintenance operation was begun: make the run longer")
+    for name, own in failed.items():
+        errors = [each.error for each in own if each.error]
+        mistake = next((error for error in errors if error.startswith(MISTAKES)), "")
+        unexplained = sum(each.was_calm and bool(each.error) for each in own)
+        if mistake or unexplained >= ATTEMPTS_MAX or len(failed) == len(attempts):
+            why = mistake or [*errors[-1:], "it had nothing to do"][0]
+            return mark_unmet(OBLIGATION, f"{name} was tried {how_often(len(own))}, and never worked: {why}")
+    counts = (
+        f"{name} {sum(each.has_worked for each in own)} of {len(own)}" for name, own in attempts.items()
+    )
+    return mark_met(OBLIGATION, f"operations that worked: {', '.join(counts)}")

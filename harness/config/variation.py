@@ -1,0 +1,110 @@
+"""Lets the seed choose the faults and the settings of a run: `--nemesis all` and `--vary`.
+
+Some bugs appear only with a small threshold, with a single node, or in the absence of other faults. So each run gets
+another mix (Groce et al., "Swarm testing", ISSTA 2012). The result is an ordinary set of settings, which the run records.
+"""
+
+import secrets
+from functools import lru_cache
+from typing import Any
+
+from msgspec.structs import replace
+
+from sunder.harness.common.draws import Draws
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import ALL, SIZES, Settings
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.session import find_support
+from sunder.history.op import MAINTENANCE
+from sunder.nemeses.draw import shuffle_items
+from sunder.nemeses.fault import FAMILY
+from sunder.nemeses.plan import CRASHES
+
+FAMILIES_MAX = 3
+"""The maximum number of families that the seed chooses. Maintenance comes on top."""
+
+
+def draw_settings(settings: Settings) -> Settings:
+    """Returns the settings with a seed, and with everything that the seed chooses. Changes nothing a second time.
+
+    Raises UsageError if `nemesis` is `all`, but no fault is possible.
+    """
+    seed = secrets.randbits(32) if settings.seed is None else settings.seed
+    # The jobs of a campaign share their seeds, but each of them needs its own choices.
+    draw = Draws(seed, "variation", settings.system, settings.workload, settings.preset)
+    drawn = replace(settings, seed=seed, vary=None)
+    for name, values in list_choices(settings).items():
+        changed = _change(drawn, name, values[draw(name) % len(values)])
+        drawn = changed if _is_possible(changed) else drawn
+    return _draw_families(drawn, draw) if ALL in drawn.nemesis else drawn
+
+
+def list_choices(settings: Settings) -> dict[str, tuple[Any, ...]]:
+    """Returns the settings that the seed chooses, each with the values that are possible here."""
+    if not settings.vary:
+        return {}
+    test, found = make_test(settings), dict[str, tuple[Any, ...]]()
+    # Hosts, pods and compose files bring their own nodes.
+    makes_nodes = (test.world.simulated or test.world.is_disposable) and not (
+        settings.compose or test.database.compose or test.world.finds_running_nodes(test.database)
+    )
+    for name, values in configuration.list_variables(settings.system).items():
+        if {name, ALL} & {*settings.vary} and (name != "nodes" or makes_nodes):
+            possible = {value for value in set(values) if _is_possible(_change(settings, name, value))}
+            found[name] = tuple(value for value in values if value in possible)
+    return {name: values for name, values in found.items() if values}
+
+
+def list_families(settings: Settings) -> tuple[str, ...]:
+    """Returns the families of faults that are possible for this database, in this world, on this machine."""
+    return _list_families(replace(settings, seed=0, vary=None))
+
+
+@lru_cache(maxsize=256)  # asking the machine takes a moment
+def _list_families(settings: Settings) -> tuple[str, ...]:
+    named = tuple(name for name in settings.nemesis if name != ALL)
+    possible = [name for name in FAMILY if _is_possible(replace(settings, nemesis=(*named, name)))]
+    world = find_world(settings.world)
+    if world.deterministic and not world.simulated:  # its nodes exist only inside the emulated machine
+        cluster = None
+    else:
+        cluster = Cluster.open(make_test(replace(settings, nemesis=tuple(possible))))
+    return tuple(name for name in possible if cluster is None or find_support(cluster, name).mechanism)
+
+
+def _draw_families(settings: Settings, draw: Draws) -> Settings:
+    possible = list_families(settings)
+    order = [*shuffle_items(tuple(name for name in possible if name != MAINTENANCE), draw, "families")]
+    if not order:
+        raise UsageError("no fault is possible here: `sunder doctor` says why")
+    if draw("crash") % 2:  # recovery has more code, and more bugs, than any other reaction to a fault
+        order = [*[name for name in order if name in CRASHES][:1], *order]
+    chosen = [name for name in settings.nemesis if name != ALL]
+    wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
+    for name in order:
+        if (
+            len(chosen) < wanted
+            and name not in chosen
+            and _is_possible(replace(settings, nemesis=(*chosen, name)))
+        ):
+            chosen.append(name)
+    chosen += [MAINTENANCE] * (MAINTENANCE in possible and MAINTENANCE not in chosen)
+    return replace(settings, nemesis=tuple(chosen))
+
+
+def _change(settings: Settings, name: str, value: Any) -> Settings:
+    if name in SIZES:
+        return replace(settings, **{name: value})
+    values = configuration.merge_settings(configuration.values(settings), {"options": ((name, value),)})
+    return configuration.settings_of(values)
+
+
+def _is_possible(settings: Settings) -> bool:
+    try:
+        configuration.validate(settings)
+    except UsageError:
+        return False
+    return True

@@ -1,0 +1,139 @@
+"""Runs the maintenance operations of a database in the background, and records how each of them ended."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.health.maintenance import Attempt
+from sunder.harness.common.options import Option, form_of, option
+from sunder.harness.core.client import Node, describe
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.fault import Fault, with_variables
+from sunder.harness.core.maintenance import Operation
+from sunder.harness.core.world import Unsupported
+from sunder.history.generator import NEVER
+from sunder.history.op import MAINTENANCE
+from sunder.history.recorder import Recorder
+from sunder.nemeses.custom import Custom
+from sunder.nemeses.fault import Evidence
+
+AWAITED_NS_MAX = 5_000_000_000
+"""How long a fault waits for the end of the operation that it is aimed at."""
+
+CALL_NS_MAX = 30_000_000_000
+"""An operation that takes longer counts as unanswered."""
+
+AFTERMATH_NS = 3_000_000_000
+"""How long after a heal an operation may still fail because of the fault."""
+
+CLOSING_NS_MAX = 10_000_000_000
+"""How long the recovery waits for the last operations."""
+
+
+class Maintenance(Fault):
+    """Runs the database's administrative operations under load, and aims other faults at them."""
+
+    name = MAINTENANCE
+    operation: Any = Option(
+        description="name of the operation", field="", form=form_of(str), default="", by_file=True
+    )
+    awaited: bool = option("later faults wait until the operation has ended", False)
+
+    def inject(self, cluster: Cluster, node: Node) -> None:
+        raise AssertionError("the nemesis hands maintenance to its administrator")
+
+
+class Administrator:
+    """Runs at most one operation of each name at a time, as a careful person would."""
+
+    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._recorder = recorder
+        self._operations = cluster.database.list_maintenance()
+        self._running: dict[str, asyncio.Task[None]] = {}
+        self._calm_ns = 0
+        """The time from which no fault disturbs the database."""
+        self._calls: set[asyncio.Task[Any]] = set()
+
+    def note_fault(self, *, is_active: bool) -> None:
+        """Says that a fault or a heal takes place now, and whether any fault is active afterwards."""
+        self._calm_ns = NEVER if is_active else self._world.now_ns() + AFTERMATH_NS
+
+    async def begin(self, request: Custom) -> Evidence:
+        """Begins an operation on the first node of the request. Raises Unsupported if that is not possible now."""
+        values, began_ns = dict(request.values), self._world.now_ns()
+        name, node = str(values.get("operation")), self._cluster.node(request.nodes[0])
+        if name not in self._operations:
+            raise Unsupported(f"{self._cluster.database.name} has no maintenance operation {name!r}")
+        if node.name in self._cluster.unusable:
+            raise Unsupported(f"{node.name} is no member now")
+        if name in self._running:
+            raise Unsupported(f"an earlier {name} has not ended")
+        task = self._running[name] = self._world.spawn(self._attempt(name, node), name=name)
+        if values.get("awaited"):
+            await self._wait([task], AWAITED_NS_MAX)
+        return Evidence(True, f"{name} was requested; the history says how it ended", began_ns, began_ns)
+
+    async def finish(self) -> None:
+        """Waits a while for the operations that still run. The others are recorded as unanswered."""
+        if running := [*self._running.values()]:
+            await self._wait(running, CLOSING_NS_MAX)
+            for call in self._calls:
+                call.cancel()
+            await asyncio.wait(running)
+
+    async def _attempt(self, name: str, node: Node) -> None:
+        began_ns, error, answer = self._world.now_ns(), "no answer", None
+        call = self._world.spawn(self._call(self._operations[name], node), name=name)
+        self._calls.add(call)
+        try:
+            await self._wait([call], CALL_NS_MAX)
+            if call.done() and not call.cancelled():
+                answer, error = call.result()
+        finally:
+            call.cancel()
+            self._calls.remove(call)
+            del self._running[name]
+        ended = Attempt(
+            operation=name,
+            began_ns=began_ns,
+            error=error,
+            was_idle=answer is False,
+            was_calm=self._calm_ns <= began_ns,
+        )
+        self._recorder.observe(MAINTENANCE, msgspec.to_builtins(ended), node=node.name)
+
+    async def _call(self, operation: Operation, node: Node) -> tuple[Any, str]:
+        """Returns the operation's answer and its error, which is empty if it has succeeded."""
+        cluster = self._cluster
+        method = getattr(cluster.client if operation.of_client else cluster.database, operation.attribute)
+
+        def run_command(cluster: Cluster, node: Node) -> str:
+            return cluster.run(node, "sh", "-c", with_variables(operation.command, node))
+
+        def call_client(cluster: Cluster, node: Node) -> Any:
+            return method(cluster.connect(node))
+
+        async def call_async_client(cluster: Cluster, node: Node) -> Any:
+            client = cluster.connect(node)
+            return await method(await client if inspect.isawaitable(client) else client)
+
+        of_client = call_async_client if inspect.iscoroutinefunction(method) else call_client
+        function = run_command if operation.command else of_client if operation.of_client else method
+        try:
+            return await cluster.call(function, node), ""
+        except Exception as problem:
+            return None, describe(problem)
+
+    async def _wait(self, tasks: list[asyncio.Task[Any]], limit_ns: int) -> None:
+        alarm = asyncio.ensure_future(self._world.sleep(limit_ns))
+        try:
+            for task in tasks:
+                await asyncio.wait([task, alarm], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            alarm.cancel()

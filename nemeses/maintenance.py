@@ -1,0 +1,91 @@
+"""Plans the maintenance of a database, such as compactions, and aims faults at it (docs/guides/maintenance.md)."""
+
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+
+from sunder.history.op import MAINTENANCE
+from sunder.nemeses.custom import Custom
+from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
+from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
+from sunder.nemeses.schedule import SERIES_MAX, TimedFault
+from sunder.nemeses.target import nodes_in
+
+STOPPING = (Kill, PowerLoss, Stop, Pause)
+
+GAP_NS_MIN, GAP_NS_MAX = 250_000_000, 2_000_000_000
+"""The limits for the time between two operations in the background."""
+
+LEAD_NS_MIN, LEAD_NS_MAX = 1_000_000, 200_000_000
+"""The limits for the time from an operation to the fault that is aimed at it."""
+
+FIRST_STRIKE = 1_000_000
+"""Operations in the background are numbered from here, so that they share no number with a strike."""
+
+
+def make_operation(name: str, node: str, *, awaited: bool = False) -> Custom:
+    """Returns the request to begin an operation on a node. If it is `awaited`, later faults wait until it has ended."""
+    return Custom((node,), MAINTENANCE, (("operation", name), ("awaited", awaited)), instant=True)
+
+
+def add_maintenance(
+    planned: Sequence[TimedFault],
+    operations: Mapping[str, str],
+    nodes: tuple[str, ...],
+    window_ns: tuple[int, int],
+    draw: Draw,
+) -> list[TimedFault]:
+    """Returns a plan with maintenance in the background, and just before half of the faults that stop a process.
+
+    `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node.
+    """
+    events = [*_in_background(planned, operations, nodes, window_ns, draw)]
+    earlier_ns = window_ns[0]
+    for event in planned:
+        if isinstance(event.fault, STOPPING) and draw("aimed", event.order) % 2:
+            events.append(_aim(event, operations, earlier_ns, draw))
+            events.append(msgspec.structs.replace(event, watches=False))
+        else:
+            events.append(event)
+        earlier_ns = event.time + 1
+    return sorted(events, key=lambda each: (each.time, each.order))
+
+
+def _in_background(
+    planned: Sequence[TimedFault],
+    operations: Mapping[str, str],
+    nodes: tuple[str, ...],
+    window_ns: tuple[int, int],
+    draw: Draw,
+) -> Iterator[TimedFault]:
+    """Yields operations at random times, on nodes that run. Each of them runs once before any runs again."""
+    at_ns, number, later, down = window_ns[0], 0, deque(planned), set[str]()
+    while (at_ns := at_ns + between(GAP_NS_MIN, GAP_NS_MAX, draw, "maintenance-gap", at_ns)) < window_ns[1]:
+        while later and later[0].time <= at_ns:
+            fault = later.popleft().fault
+            if isinstance(fault, STOPPING):
+                down |= {*fault.nodes}
+            elif isinstance(fault, Restart | Resume):
+                down -= {*fault.nodes}
+        if 2 * len(down) >= len(nodes):  # an administrator would first bring the nodes back
+            continue
+        turn, place = divmod(number, len(operations))
+        name = shuffle_items(tuple(operations), draw, "maintenance-order", turn)[place]
+        running = tuple(node for node in nodes if node not in down)
+        node = operations[name] or shuffle_items(running, draw, "maintenance-node", number)[0]
+        yield TimedFault(at_ns, make_operation(name, node), SERIES_MAX * (FIRST_STRIKE + number))
+        number += 1
+
+
+def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> TimedFault:
+    """Returns an operation on a node that the fault will hit. The fault strikes during it, or right after it."""
+    name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
+    node = operations[name] or shuffle_items(nodes_in(event.fault), draw, "aimed-node", event.order)[0]
+    lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
+    return TimedFault(
+        min(max(earliest_ns, event.time - lead_ns), event.time - 1),
+        make_operation(name, node, awaited=bool(draw("aimed-after", event.order) % 2)),
+        event.order + SERIES_MAX // 2,  # it belongs to the same strike
+        watches=event.watches,
+    )
