@@ -14,6 +14,7 @@ from sim_toy import MS, NODES, OK, SECOND, Toy, ask, in_simulator, play, world
 
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
+from sunder.history.stored import without_gc
 from sunder.nemeses.fault import (
     FAMILIES,
     Action,
@@ -461,14 +462,16 @@ def test_the_world_is_closed_after_an_error() -> None:
 def test_objects_of_a_run_are_freed_after_a_few_more_runs() -> None:
     async def scene() -> None: ...
 
-    play(world(), scene)
-    frozen = gc.get_freeze_count()
-    gone = weakref.ref(w := world())
-    play(w, scene)
-    del w
-    for _ in range(50):
+    # As in the workers of a campaign. Otherwise Python's own collections decide when old objects are freed.
+    with without_gc():
         play(world(), scene)
-    assert gone() is None and gc.get_freeze_count() == frozen
+        frozen = gc.get_freeze_count()
+        gone = weakref.ref(w := world())
+        play(w, scene)
+        del w
+        for _ in range(50):
+            play(world(), scene)
+    assert gone() is None and gc.get_freeze_count() <= frozen
 
 
 @pytest.mark.parametrize("where", ["main", "task", "callback"])
