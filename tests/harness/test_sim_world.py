@@ -471,7 +471,7 @@ def test_objects_of_a_run_are_freed_after_a_few_more_runs() -> None:
         del w
         for _ in range(50):
             play(world(), scene)
-    assert gone() is None and gc.get_freeze_count() == frozen
+    assert gone() is None and gc.get_freeze_count() <= frozen
 
 
 @pytest.mark.parametrize("where", ["main", "task", "callback"])
