@@ -9,7 +9,7 @@ from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance
 from sunder.nemeses.plan import Scope, budget, creeping, parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import nodes_in
+from sunder.nemeses.target import FOLLOWER, nodes_in
 
 FOREVER = 1e9
 """A time in seconds that no run reaches."""
@@ -65,8 +65,13 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     )
     if MAINTENANCE not in test.families:
         return planned
-    targets = {name: operation.target for name, operation in database.list_maintenance().items()}
-    return add_maintenance(planned, targets, names, (begin_ns, test.time_ns), draw)
+    return add_maintenance(planned, list_targets(test), names, (begin_ns, test.time_ns), draw)
+
+
+def list_targets(test: Test) -> dict[str, str]:
+    """Returns the maintenance operations that are possible in a test, each with its target."""
+    declared, has_followers = test.database.list_maintenance().items(), len(test.nodes) > 1
+    return {name: each.target for name, each in declared if has_followers or each.target != FOLLOWER}
 
 
 def required_families(test: Test, planned: Iterable[TimedFault]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from sunder.harness.core import guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.plan import list_targets
 from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
@@ -97,8 +98,8 @@ def _of_faults(test: Test) -> Iterator[str]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
     if BACKUP in families and not database.defines("restore"):
         yield f"{database.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"
-    if MAINTENANCE in families and not database.list_maintenance():
-        yield f"{database.name} declares no maintenance: mark a method with `@sunder.maintenance`, or leave out maintenance"
+    if MAINTENANCE in families and not list_targets(test):
+        yield f"{database.name} declares no maintenance for these nodes: mark a method with `@sunder.maintenance`, or leave out maintenance"
     if MAINTENANCE in families and not database.knows_leader():
         for name in [name for name, each in database.list_maintenance().items() if each.target]:
             yield f"the maintenance operation {name} needs to know the leader: add a method `leader` to the client"

@@ -146,6 +146,12 @@ class Database(sunder.Database):
                 "setsid sh -c 'until [ -e /tmp/armed ]; do sleep 0.1; done; . /tmp/sabotage' >/dev/null 2>&1 &",
             )
 
+    @sunder.maintenance
+    def compact(self, cluster, node):
+        if self.defect == "maintenance-never-works":
+            raise RuntimeError("permission denied")
+        cluster.connect(node).ask("compact")
+
     def back_up(self, cluster):
         _, entries = cluster.connect(cluster.nodes[0]).ask("changes", 0, 0)
         return {"entries": [] if self.defect == "backup-is-empty" else entries}

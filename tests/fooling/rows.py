@@ -62,6 +62,7 @@ class Variant:
 
 ARM = "at: 3s, fault: arm, nodes: n3"
 ARM_ALL = "at: 3s, fault: arm, nodes: all"
+COMPACT = "at: 3s, fault: maintenance, operation: compact, nodes: n1, awaited: true"
 KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
@@ -74,7 +75,7 @@ BACKUP = {"backup": ("backup",)}
 
 VARIANTS = {
     # Correct
-    "none": Variant("valid", faults=(CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")),
+    "none": Variant("valid", faults=(COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")),
     # The database raises an alarm
     "aborts": Variant("invalid", "node:n3", (ARM,)),
     "exits-quietly": Variant("invalid", "node:n3", (ARM,)),
@@ -151,6 +152,10 @@ VARIANTS = {
     "client-remembers": Variant(
         "unknown", "formation", needs={"level": ("linearizable",), "backup": ("no",)}, client="Remembers"
     ),
+    # Maintenance explains nothing
+    "maintenance-aborts": Variant("invalid", "node:n1", (COMPACT,)),
+    "maintenance-loses-writes": Variant("invalid", DATA, (COMPACT,), is_nightly=True),
+    "maintenance-never-works": Variant("unknown", "fault:maintenance", (COMPACT,), is_nightly=True),
 }
 
 Row = tuple[str, dict[str, str]]

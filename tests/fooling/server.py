@@ -42,7 +42,7 @@ class Node:
         self.generation, self.entries, self.values = 0, [], {}
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
-        self.is_cut_off, self.read = False, set()
+        self.is_cut_off, self.read, self.has_lost = False, set(), False
         self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
     def apply(self, entry: list) -> None:
@@ -69,8 +69,8 @@ class Node:
             entries = [[key, value if len(str(value)) < 1000 else "", old] for key, value, old in entries]
         self.replace(entries)
 
-    def replace(self, entries: list) -> None:
-        self.load(time.monotonic_ns(), entries)
+    def replace(self, entries: list, generation: int = 0) -> None:
+        self.load(generation or time.monotonic_ns(), entries)
         self.file = LOG.with_name("new").open("w")
         self.write(entries)
         LOG.with_name("new").replace(LOG)
@@ -121,13 +121,20 @@ class Node:
                     return "refused"
                 if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 6:
                     return "refused"
-                if RESTARTED and DEFECT == "loses-last-writes" and rest[0] in self.values.keys() - self.read:
+                has_lost = (RESTARTED and DEFECT == "loses-last-writes") or self.has_lost
+                if has_lost and rest[0] in self.values.keys() - self.read:
                     return "refused"  # a write must not hide the loss
                 self.write([[*rest]])
                 self.apply([*rest])
             case "changes":
                 generation, length = rest
                 return self.generation, self.entries[length if generation == self.generation else 0 :]
+            case "compact" if DEFECT == "maintenance-aborts":
+                os.abort()
+            case "compact":
+                loses = self.has_lost = DEFECT == "maintenance-loses-writes"
+                self.read.clear()
+                self.replace(self.entries[:-30] if loses else self.entries, self.generation + loses)
             case "restore":
                 self.replace(rest[0])
         return None

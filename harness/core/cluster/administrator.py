@@ -66,6 +66,8 @@ class Administrator:
 
     async def begin(self, request: Custom) -> Evidence:
         """Begins an operation on the first node of the request. Raises Unsupported if that is not possible now."""
+        if not request.nodes:
+            raise Unsupported("the cluster has no such node")
         values, began_ns = dict(request.values), self._world.now_ns()
         name, node = str(values.get("operation")), self._cluster.node(request.nodes[0])
         if name not in self._operations:

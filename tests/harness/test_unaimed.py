@@ -1,0 +1,262 @@
+"""What finds bugs that nobody aimed at: maintenance, settings that vary, a nemesis that watches, and one command."""
+
+import json
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import command, printed, python, refused
+
+import sunder
+from sunder.harness.config.registry import DATABASES
+
+DATABASE = '''
+import sunder
+
+
+class Server:
+    """Keeps its values on a perfect disk. It serves nobody for a while after its start."""
+
+    def __init__(self, database, runtime):
+        self.database, self.runtime, self.values = database, runtime, database.disk
+        self.ready_ns = runtime.clock.mono_ns() + database.warm_up_ms * 1_000_000 * bool(self.values)
+
+    async def start(self): ...
+
+    async def http(self, request):
+        method, key, _ = request.split(b" ", 2)
+        if self.runtime.clock.mono_ns() < self.ready_ns:
+            return b"HTTP/1.1 503 Busy\\r\\n\\r\\n"
+        if method == b"PUT":
+            self.values[key] = request.partition(b"\\r\\n\\r\\n")[2]
+        if method == b"POST" and self.database.defect == "loses" and self.database.segment < 100:
+            self.values.clear()
+        return b"HTTP/1.1 200 OK\\r\\n\\r\\n" + self.values.get(key, b"")
+
+
+class Client(sunder.Client):
+    timeout_seconds = 0
+
+    async def open(self, node): ...
+
+    async def read(self, key):
+        return await self.ask(f"GET /{key} HTTP/1.1\\r\\n\\r\\n") or None
+
+    async def write(self, key, value):
+        await self.ask(f"PUT /{key} HTTP/1.1\\r\\n\\r\\n{value}")
+
+    @sunder.maintenance
+    async def compact(self):
+        await self.ask("POST /compact HTTP/1.1\\r\\n\\r\\n")
+
+    async def ask(self, request):
+        answer = await self.transport.request(request.encode(), 1_000_000_000)
+        if b"503" in answer[:13]:
+            raise sunder.Definite("busy")
+        return answer.partition(b"\\r\\n\\r\\n")[2]
+
+
+class Tiny(sunder.Database, sunder.Simulated):
+    read_every_node = False
+    waived = {"formation": "all nodes share one disk"}
+    excluded_faults = {name: "it has no such part" for name in ("partition", "network", "clock", "disk-full", "slow-disk", "client")}
+    defect = sunder.option("what is wrong", "none", "loses", "typo", "refuses", "idle")
+    warm_up_ms = sunder.option("time without service after a restart", 0)
+    segment = sunder.option("entries in a segment", 1000, varies=(10,))
+    cache = sunder.option("entries in the cache", 1000, varies=(1,))
+
+    def simulate(self, node, nodes, runtime):
+        vars(self).setdefault("disk", {})
+        return Server(self, runtime)
+
+    @sunder.maintenance
+    def take_checkpoint(self, cluster, node):
+        if self.defect == "refuses":
+            raise RuntimeError("no permission")
+        return self.checkpoint_number if self.defect == "typo" else self.defect != "idle"
+'''
+
+SMALL = {"nodes": 1, "time": "12s", "rate": 30, "keys": 2, "concurrency": 2, "seed": 1}
+
+
+@pytest.fixture(scope="module")
+def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("unaimed") / "tiny_database.py"
+    path.write_text(DATABASE)
+    return path
+
+
+@pytest.fixture
+def run(file: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(DATABASES, "data", dict(DATABASES.data))
+    monkeypatch.setenv("SUNDER_PLUGINS", "")
+    return lambda **more: sunder.run(**{"client": str(file), "world": "sim", **SMALL, **more})
+
+
+def status_of(result: sunder.Result, name: str) -> tuple[str, str]:
+    return next((each.status, each.text) for each in result.obligations if each.name == name)
+
+
+def list_actions(result: sunder.Result) -> list[sunder.Op]:
+    return [e for e in result.history.events if e.process == "nemesis" and e.type == "invoke"]
+
+
+# Maintenance
+
+
+def test_maintenance_of_the_client_and_of_the_database_runs_under_load(run: Any) -> None:
+    result = run(nemesis="maintenance")
+    status, text = status_of(result, "fault:maintenance")
+    assert (result.verdict, status) == ("valid", "met")
+    assert "compact" in text and "take-checkpoint" in text
+    assert sunder.check(result.history).obligations == result.obligations
+
+
+def test_maintenance_that_loses_data_is_found_and_replayed(run: Any) -> None:
+    options = {"defect": "loses", "segment": 10}
+    assert run(nemesis="none", options=options).verdict == "valid"
+    result = run(nemesis="maintenance", options=options)
+    assert result.verdict == "invalid"
+    assert sunder.replay(result).reproduced
+
+
+@pytest.mark.parametrize(("defect", "reason"), [("typo", "AttributeError"), ("refuses", "no permission")])
+def test_an_operation_that_never_works_leaves_the_run_unknown(run: Any, defect: str, reason: str) -> None:
+    result = run(nemesis="maintenance", options={"defect": defect})
+    assert result.verdict == "unknown"
+    assert "take-checkpoint was tried" in result.message and reason in result.message
+
+
+def test_an_operation_with_nothing_to_do_is_shown_as_not_judged(run: Any) -> None:
+    result = run(nemesis="maintenance", options={"defect": "idle"})
+    assert result.verdict == "valid"
+    assert "take-checkpoint, because it never worked" in " ".join(each.not_judged for each in result.checks)
+
+
+def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
+    actions = list_actions(run(nemesis="kill,maintenance", nodes=3, time="40s", pace="watchful"))
+    aimed = [
+        dict(first.value["values"])["awaited"]
+        for first, then in pairwise(actions)
+        if (first.f, then.f) == ("custom", "kill") and then.time - first.time <= 200_000_000
+        if first.value["nodes"][0] in then.value["nodes"]
+    ]
+    assert {*aimed} == {True, False}, "some strike during the operation, and some right after it"
+
+
+def test_a_database_without_maintenance_says_how_to_add_it() -> None:
+    assert "@sunder.maintenance" in refused(["run", "--nemesis", "maintenance"])
+
+
+# The watchful nemesis
+
+
+@pytest.mark.parametrize("warm_up_ms", [0, 4000])
+def test_a_watchful_nemesis_strikes_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
+    result = run(nemesis="power", pace="watchful", time="30s", options={"warm_up_ms": warm_up_ms})
+    actions = list_actions(result)
+    gaps = [(b.time - a.time) / 1e9 for a, b in pairwise(actions) if (a.f, b.f) == ("restart", "power-loss")]
+    assert len(gaps) >= 2
+    assert all(warm_up_ms / 1000 < gap < warm_up_ms / 1000 + 1.5 for gap in gaps), gaps
+    assert sunder.replay(result).history.events[-1].time == result.history.events[-1].time
+
+
+def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
+    actions = list_actions(run(nemesis="kill", pace="watchful", nodes=3, time="60s", rate=20))
+    steps = [(each.f, len(each.value["nodes"])) for each in actions]
+    stages = [("kill", 1), ("kill", 2), ("restart", 1), ("restart", 1), ("restart", 2)]
+    starts = [i for i in range(len(steps)) if steps[i : i + 5] == stages]
+    assert starts
+    assert all(actions[i].value["nodes"] == actions[i + 2].value["nodes"] for i in starts)
+
+
+# What the seed chooses
+
+
+def test_all_lets_each_seed_choose_a_few_families_that_are_possible(run: Any) -> None:
+    chosen = [run(nemesis="all", time="1s", seed=seed).history.header.families for seed in range(12)]
+    assert all(2 <= len(each) <= 4 and "maintenance" in each for each in chosen)
+    assert {name for each in chosen for name in each} == {
+        "kill",
+        "stop",
+        "pause",
+        "power",
+        "throttle",
+        "maintenance",
+    }
+
+
+def test_the_seed_varies_everything_that_the_user_has_not_chosen(run: Any) -> None:
+    free = {"nodes": None, "concurrency": None, "options": {"cache": 1000}}
+    configs = [
+        run(nemesis="none", time="1s", vary="all", seed=n, **free).history.header.config for n in range(12)
+    ]
+    assert {each["nodes"] for each in configs} == {1, 3, 5}
+    assert {each["options"].get("segment") for each in configs} == {None, 10}
+    assert {(each["keys"], each["options"].get("cache")) for each in configs} == {(2, None)}
+
+
+def test_the_printed_command_names_what_the_seed_has_chosen(tmp_path: Path) -> None:
+    words = [
+        "run",
+        "--nemesis",
+        "all",
+        "--vary",
+        "nodes",
+        "--time",
+        "2s",
+        "--seed",
+        "4",
+        "--runs",
+        str(tmp_path),
+    ]
+    repeat = next(line for line in command(words)[1].splitlines() if line.startswith("repeat"))
+    assert "--pace watchful" in repeat and "all" not in repeat.split() and "--vary" not in repeat
+
+
+def test_an_unknown_setting_cannot_vary() -> None:
+    assert "concurrency" in refused(["run", "--vary", "concurency"])
+
+
+def test_a_failure_is_shrunk_to_the_operation_and_the_setting_that_it_needs(run: Any, tmp_path: Path) -> None:
+    result = run(nemesis="maintenance", options={"defect": "loses", "segment": 10, "cache": 1}, runs=tmp_path)
+    out = printed(["shrink", str(result.folder), "--runs", str(tmp_path)], code=0).out
+    assert "with the option segment = 10" in out and "cache" not in out
+    assert "operation compact" in out or "operation: compact" in out
+    assert "checkpoint" not in out
+
+
+# One command
+
+
+def test_a_campaign_needs_exactly_one_thing_to_test() -> None:
+    assert "--system NAME" in refused(["campaign"])
+
+
+def test_a_campaign_for_a_named_database_uses_all_its_workloads() -> None:
+    lines = printed(["campaign", "--system", "dynamo", "--budget", "1m", "--dry-run"]).out.splitlines()
+    assert len(lines) == len(DATABASES["dynamo"].workloads)
+    assert all("nemesis=all" in line and "vary=all" in line for line in lines)
+
+
+def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> None:
+    ended = python("-m", "sunder", "campaign", "--client", file, "--dry-run", at=tmp_path)
+    assert ended.stdout.startswith("system=tiny workload=register nemesis=all"), ended.stderr
+
+
+@pytest.mark.slow
+def test_a_night_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_path: Path) -> None:
+    settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 8s, rate: 30}"
+    (tmp_path / "short.yaml").write_text(f"defaults: {settings}\nseeds: 1\n")
+    ended = python("-m", "sunder", "campaign", "short.yaml", "--plugin", file, at=tmp_path)
+    assert (ended.returncode, "never reached: fault" in ended.stdout) == (2, True), (
+        ended.stdout + ended.stderr
+    )
+    night = json.loads((tmp_path / "runs/short/summary.json").read_text())
+    assert "maintenance: compact" in night["reached"]
+    settings = [
+        sum(name.startswith("setting: segment=") for name in night[key]) for key in ("reached", "never")
+    ]
+    assert settings == [1, 1]
+    assert "Maintenance" in (tmp_path / "runs/short/index.html").read_text()
