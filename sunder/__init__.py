@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sunder.checkers.graphs import version_graph as version_graph
     from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
     from sunder.checkers.models import Model as Model
+    from sunder.checkers.registry import CHECKERS as CHECKERS
     from sunder.checkers.verdict import Anomaly as Anomaly
     from sunder.checkers.verdict import Checker as Checker
     from sunder.checkers.verdict import Valid as Valid
@@ -40,12 +41,14 @@ if TYPE_CHECKING:
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
+    from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
     from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
     from sunder.harness.core.database import Database as Database
     from sunder.harness.core.database import System as System
     from sunder.harness.core.fault import Fault as Fault
     from sunder.harness.core.inspector import Inspector as Inspector
+    from sunder.harness.core.maintenance import maintenance as maintenance
     from sunder.harness.core.properties import always as always
     from sunder.harness.core.properties import sometimes as sometimes
     from sunder.harness.core.test import Test as Test
@@ -84,16 +87,19 @@ PUBLIC = {
     "checkers.graphs": ("dependency_graph", "real_time_graph", "session_graph", "version_graph"),
     "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
+    "checkers.registry": ("CHECKERS",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
     "harness.core.client": ("Client", "Node"),
+    "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
     "harness.core.database": ("Database", "System"),
     "harness.core.fault": ("Fault",),
     "harness.core.inspector": ("Inspector",),
+    "harness.core.maintenance": ("maintenance",),
     "harness.core.properties": ("always", "sometimes"),
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),

@@ -53,7 +53,8 @@ class Test:
     script: Script | None = None
     """Faults at fixed times instead of random ones, such as `sunder.FaultScript("- {at: 3s, fault: kill, nodes: n1}")`."""
     checkers: Sequence[type[Checker]] = ()
-    """The checkers that judge the data. By default, they follow from what the database guarantees."""
+    """The checkers that judge the data, such as `sunder.CHECKERS["sessions"]` or a `sunder.Checker` of your own.
+    By default, they follow from what the database guarantees."""
     waive: Sequence[str] = ()
     """The obligations that shall not count, such as `fault:clock`."""
 
@@ -63,6 +64,9 @@ class Test:
     """How long the nodes may repair each other before the final reads."""
     nemesis_interval_seconds: float | None = None
     """The mean time between bursts of faults. By default, the database chooses it."""
+    watchful: bool = False
+    """Whether each burst of faults strikes as soon as clients are served again. The interval then only limits how long
+    faults last."""
     swarm: bool = False
     """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
     creeping_rot: bool = False
@@ -99,6 +103,9 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
+        for name in ("faults", "checkers", "waive", "reseed"):
+            if not isinstance(getattr(self, name), list | tuple):
+                raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):
             given: Any = getattr(self, name)
             for each in cast("Sequence[Any]", given) if isinstance(given, list | tuple) else (given,):

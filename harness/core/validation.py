@@ -9,7 +9,9 @@ from sunder.harness.core import guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.plan import list_targets
 from sunder.harness.core.test import Test
+from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import WORKLOADS
@@ -61,14 +63,32 @@ def _of_class(test: Test) -> Iterator[str]:
         yield f"{name} has an {refuse_unknown('start_order', database.start_order, START_ORDERS)}"
     if not (database.standbys_serve or has_leader(database.client_type())):
         yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
+    declares, translates = (
+        _find_owner(type(database), each) for each in ("guarantees", "guarantees_by_checker")
+    )
+    if (
+        database.guarantees
+        and database.defines("guarantees_by_checker")
+        and not issubclass(translates, declares)
+    ):
+        yield f"{name} has `guarantees`, but {translates.__name__} does not read them: write `guarantees_by_checker` instead"
     try:
         declared = database.guarantees_by_checker(test.workload)
     except ValueError as problem:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
         return
     judges_data = any(declared[checker] for checker in declared if checker not in OF_EVERY_SYSTEM)
-    if database.read_every_node and not (judges_data or test.checkers):
+    # At its weak isolation levels, a built-in database runs some workloads only to show what they do to the data.
+    only_measures = not database.read_every_node and translates.__module__.startswith(
+        "sunder.harness.databases."
+    )
+    if not (judges_data or test.checkers or only_measures):
         yield f"{name} guarantees nothing about the data of {test.workload.name}: return a checker from `guarantees_by_checker`"
+
+
+def _find_owner(kind: type, attribute: str) -> type:
+    """Returns the class from which another one has inherited an attribute."""
+    return next(each for each in kind.__mro__ if attribute in vars(each))
 
 
 def _of_faults(test: Test) -> Iterator[str]:
@@ -78,6 +98,13 @@ def _of_faults(test: Test) -> Iterator[str]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
     if BACKUP in families and not database.defines("restore"):
         yield f"{database.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"
+    if MAINTENANCE in families and not list_targets(test):
+        yield f"{database.name} declares no maintenance for these nodes: mark a method with `@sunder.maintenance`, or leave out maintenance"
+    if MAINTENANCE in families and not database.knows_leader():
+        for name in [name for name, each in database.list_maintenance().items() if each.target]:
+            yield f"the maintenance operation {name} needs to know the leader: add a method `leader` to the client"
+    if test.watchful and (test.script is not None or test.creeping_rot or test.reseed):
+        yield "a watchful nemesis chooses the times of its faults: leave out --faults, --creeping-rot and --reseed, or --pace"
     if {BACKUP, "membership"} <= families:
         yield "a restore starts all nodes, even those that have left the cluster: remove `backup` or `membership`"
     if world.finds_running_nodes(database) or not database.isolated:
