@@ -40,4 +40,6 @@ def leader(node):
 
 
 class Client(nats.Client):
-    """The usual client."""
+    """The usual client, without a digest."""
+
+    digest = None  # it needs the operator's account, which this configuration replaces
