@@ -56,9 +56,12 @@ class Etcd(sunder.Database):
 
     @sunder.maintenance
     def compact(self, cluster, node):
+        if "watch" in self.test.workload.name.split(","):
+            return False  # its final reads need all revisions
         client = cluster.connect(node)
         revision = client.ask("kv/range", {"key": "AA=="})["header"]["revision"]
         client.ask("kv/compaction", {"revision": revision, "physical": True})
+        return True
 
     @sunder.maintenance
     def defragment(self, cluster, node):

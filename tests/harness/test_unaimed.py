@@ -253,7 +253,7 @@ def test_a_night_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_
     assert (ended.returncode, "never reached: fault" in ended.stdout) == (2, True), (
         ended.stdout + ended.stderr
     )
-    night = json.loads((tmp_path / "runs/short/summary.json").read_text())
+    night = json.loads((tmp_path / "runs/short/night.json").read_text())
     assert "maintenance: compact" in night["reached"]
     settings = [
         sum(name.startswith("setting: segment=") for name in night[key]) for key in ("reached", "never")
