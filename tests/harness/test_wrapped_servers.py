@@ -21,6 +21,7 @@ from sunder.history.alarms import REPLACED, RESTARTED
 SERVER = """
 import os, signal, socket, sys, time
 signal.signal(signal.SIGTERM, lambda *_: print("TERM", file=open("signals", "a"), flush=True))
+signal.alarm(120)  # a daemon has left the process group that the test kills
 server = socket.create_server(("", int(sys.argv[1])))
 while True:
     open("serving", "w").close()
