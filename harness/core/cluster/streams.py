@@ -10,12 +10,17 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from sunder.workloads.connection import Definite, Delivery, Position
 
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.connection import DriverConnection
+
+class Source(Protocol):
+    """The connection from which a worker's streams are read. `DriverConnection` implements it."""
+
+    async def read_stream(self, key: str, position: int, delivery: Delivery) -> list[Any]: ...
+
+    def close(self) -> None: ...
 
 
 @dataclass
@@ -38,7 +43,7 @@ class Streams:
         self.numbers = count(1)
         self._watchers: dict[tuple[int, str], Watcher] = {}
 
-    def get_watcher(self, worker: int, node: str, connect: Callable[[], DriverConnection]) -> Watcher:
+    def get_watcher(self, worker: int, node: str, connect: Callable[[], Source]) -> Watcher:
         if (worker, node) not in self._watchers:
             self._watchers[worker, node] = Watcher(self, connect())
         return self._watchers[worker, node]
@@ -53,7 +58,7 @@ class Streams:
 class Watcher:
     """The streams of one worker: at most one for each key."""
 
-    def __init__(self, shared: Streams, connection: DriverConnection) -> None:
+    def __init__(self, shared: Streams, connection: Source) -> None:
         self._shared = shared
         self._connection = connection
         self._streams: dict[str, _Stream] = {}
