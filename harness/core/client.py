@@ -193,8 +193,9 @@ ENDED = "the stream has ended"
 
 def _take_stream(client: Any, key: str, position: int, number: int) -> tuple[bool, Any]:
     """Removes the key's stream from the client and returns it. Opens a new one unless it has this number."""
-    attributes: dict[str, Any] = vars(client)
-    known, stream = attributes.setdefault(STREAMS, {}).pop(key, (None, None))
+    streams: dict[str, tuple[int, Any]] = getattr(client, STREAMS, {})
+    setattr(client, STREAMS, streams)
+    known, stream = streams.pop(key, (None, None))
     return (False, stream) if known == number else (True, client.stream(key, position))
 
 
