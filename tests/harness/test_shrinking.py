@@ -17,6 +17,7 @@ from commands import printed, python, refused, run_tests
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
+from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -26,7 +27,6 @@ from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import (
     Judged,
     Minimiser,
-    constants,
     guesses,
 )
 from sunder.nemeses.base import Link
@@ -68,12 +68,12 @@ def test_unnecessary_constants_get_their_defaults(needed: dict[str, int]) -> Non
     tried: list[dict[str, int]] = []
 
     def judge(candidate: Schedule) -> Judged:
-        tried.append(constants(candidate))
-        same = constants(candidate).items() >= needed.items()
+        tried.append(read_tuning(candidate))
+        same = read_tuning(candidate).items() >= needed.items()
         return Judged(same, "as before" if same else "nothing is wrong")
 
     shrunk = Minimiser(whole, judge).run()
-    assert constants(shrunk.schedule) == needed
+    assert read_tuning(shrunk.schedule) == needed
     assert tried[0] == {}, "the defaults come first"
 
 

@@ -344,10 +344,10 @@ def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -
         happened = {"a log merge": first, "a slow link": second, "a new leader": False}
         return FinishedJob(job(seed, **flags), Result(verdict=Valid.VALID, message=""), situations=happened)
 
-    assert told(outcomes, night(outcomes, "aaa", good(1))).never == ()
+    assert told(outcomes, night(outcomes, "aaa", good(1))).never == []
     planted = seeing(3, True, True, mutant="no-dots")
     s = told(outcomes, night(outcomes, "bbb", seeing(1, True, False), seeing(2, False, False), planted))
-    assert s.never == ("a slow link", "a new leader")
+    assert s.never == ["a slow link", "a new leader"]
     assert exports.body(s, "")["never"] == ["a slow link", "a new leader"]
     pages.write(tmp_path, s, outcomes)
     for text in (message.markdown(s), (tmp_path / "index.html").read_text()):
