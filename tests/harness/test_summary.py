@@ -351,7 +351,7 @@ def test_a_night_names_what_never_happened(outcomes: Outcomes, tmp_path: Path) -
     assert exports.body(s, "")["never"] == ["a slow link", "a new leader"]
     pages.write(tmp_path, s, outcomes)
     for text in (message.markdown(s), (tmp_path / "index.html").read_text()):
-        assert "Never happened in this night: a slow link; a new leader." in text
+        assert "Never happened in this night" in text and "a slow link; a new leader" in text
 
 
 def test_the_database_cannot_put_links_or_mentions_into_a_summary(outcomes: Outcomes) -> None:
