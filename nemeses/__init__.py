@@ -11,6 +11,7 @@ from sunder.nemeses.disk import wipe as WIPE
 from sunder.nemeses.membership import MEMBERSHIP
 from sunder.nemeses.network import network as NETWORK
 from sunder.nemeses.partition import partition as PARTITION
+from sunder.nemeses.point import point as POINT
 from sunder.nemeses.process import kill as KILL
 from sunder.nemeses.process import pause as PAUSE
 from sunder.nemeses.process import power as POWER
@@ -27,6 +28,7 @@ __all__ = [
     "NETWORK",
     "PARTITION",
     "PAUSE",
+    "POINT",
     "POWER",
     "ROLLBACK",
     "ROT",

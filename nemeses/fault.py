@@ -4,7 +4,7 @@ from typing import get_args
 
 import msgspec
 
-from sunder.nemeses import client, clock, disk, membership, network, partition, process
+from sunder.nemeses import client, clock, disk, membership, network, partition, point, process
 from sunder.nemeses.base import Base, Family
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ReconnectClients, ResumeClients
 from sunder.nemeses.clock import Drift, ResetClocks, Skew, Strobe
@@ -23,6 +23,7 @@ from sunder.nemeses.disk import (
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
+from sunder.nemeses.point import HoldAtPoint, KillAtPoint, PowerLossAtPoint
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop, Throttle
 
 
@@ -60,6 +61,9 @@ Disruption = (
     | PauseClients
     | KillClients
     | CutOffClients
+    | HoldAtPoint
+    | KillAtPoint
+    | PowerLossAtPoint
     | Custom
 )
 """All faults except heals. Each of them is healed later."""
@@ -91,7 +95,9 @@ Action = Disruption | Heal | Snapshot | Quiesce
 
 def is_instant(fault: Action) -> bool:
     """Whether the fault lasts only a moment, so that it needs no heal."""
-    return isinstance(fault, ResetConnections | KillClients) or (isinstance(fault, Custom) and fault.instant)
+    return isinstance(fault, ResetConnections | KillClients | HoldAtPoint) or (
+        isinstance(fault, Custom) and fault.instant
+    )
 
 
 def takes_nodes(fault: Action) -> bool:
@@ -120,7 +126,7 @@ class Evidence(msgspec.Struct, frozen=True):
 
 FAMILY = {
     family.name: family
-    for module in (partition, process, clock, network, disk, membership, client)
+    for module in (partition, process, clock, network, disk, membership, client, point)
     for family in vars(module).values()
     if isinstance(family, Family)
 }

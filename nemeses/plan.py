@@ -25,6 +25,7 @@ from sunder.nemeses.fault import (
     SettleRing,
     undo,
 )
+from sunder.nemeses.point import KillAtPoint, add_power_loss
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolve_targets
 
@@ -234,6 +235,8 @@ class _Strikes:
             choose = FAMILY[name].choose
             assert choose is not None, name
             disruption = choose(nodes, draw, number)
+        if isinstance(disruption, KillAtPoint) and "power" in self._weights:
+            disruption = add_power_loss(disruption, draw, number)
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
             disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))

@@ -25,6 +25,7 @@ from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, tag_of, takes_nodes, undo
+from sunder.nemeses.point import AtPoint
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
@@ -130,8 +131,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         try:
             faults = [
                 TimedFault(
-                    op.time,
-                    msgspec.convert(op.value, Action),
+                    *_pin_point(o, msgspec.convert(op.value, Action)),
                     op.index,
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
@@ -154,6 +154,31 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             faults=tuple(faults),
             end=history.events[healed].time if healed != NEVER else 0,
         )
+
+
+class _Struck(msgspec.Struct):
+    """The part of the evidence of a fault at a point that a replay needs."""
+
+    point: str = ""
+    armed: str = ""
+    armed_ns: int = 0
+
+
+class _PointEvidence(msgspec.Struct):
+    after: _Struck
+
+
+def _pin_point(o: Operation, fault: Action) -> tuple[int, Action]:
+    """Returns the time and the fault for a replay. A fault at a point gets the point that it has struck.
+
+    A replay learns no points, so it begins when the original had learned them. If the original reached no point, the
+    replay waits for the first one that was armed.
+    """
+    if not isinstance(fault, AtPoint) or o.complete is None or o.type != "ok":
+        return o.invoke.time, fault
+    seen = msgspec.convert(o.complete.value, _PointEvidence).after
+    pinned = msgspec.structs.replace(fault, point=seen.point or seen.armed or fault.point)
+    return max(o.invoke.time, min(seen.armed_ns, o.complete.time)), pinned
 
 
 def select_scheduled_operations(history: History) -> Iterator[Operation]:

@@ -4,12 +4,19 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
-from sunder.checkers.health.faults import description, evidence, family_of, find_strike, seen_after
+from sunder.checkers.health.faults import (
+    CRASH_AT_POINT,
+    description,
+    evidence,
+    family_of,
+    find_strike,
+    seen_after,
+)
 from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
 HEALED_AS = {
-    **dict.fromkeys(("stop", "power", "wipe", "rollback"), "kill"),
+    **dict.fromkeys(("stop", "power", "wipe", "rollback", "point"), "kill"),
     **dict.fromkeys(("rot", "fsync", "slow-disk"), "disk-full"),
     "throttle": "pause",
 }
@@ -42,7 +49,9 @@ def windows(history: History, node: str) -> list[Window]:
     for expected in guarantee_of(history, "crashes", CrashGuarantee).expected:
         for fault in disruptions(history):
             hit = nodes_hit(fault, history.header.nodes)
-            if family_of(fault) != expected.fault or not (node in hit or expected.any_node):
+            is_crash = fault.f in CRASH_AT_POINT and evidence(fault).get("verified") is True
+            families = (family_of(fault), CRASH_AT_POINT[fault.f] if is_crash else None)
+            if expected.fault not in families or not (node in hit or expected.any_node):
                 continue
             until_ns = end_ns(history, fault, [node] if node in hit else hit)
             found.append(Window(expected, fault.invoke.time, until_ns + round(expected.after_seconds * 1e9)))

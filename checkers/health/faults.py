@@ -41,16 +41,20 @@ UNCONFIRMED = "unconfirmed"
 PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
-WHOLE_DISK = ("power-loss", "wipe", "rollback")
+WHOLE_DISK = ("power-loss", "power-loss-at-point", "wipe", "rollback")
 """The faults that must reach all data of a node."""
 
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
+CRASH_AT_POINT = {"kill-at-point": "kill", "power-loss-at-point": "power"}
+"""The faults at points that end a process, each with the family whose faults end it in the same way."""
+
 HEAL_OF = {
     "partition": "heal-partition",
     "impair": "restore-links",
     **dict.fromkeys(("kill", "stop", "power-loss", "wipe", "rollback"), "restart"),
+    **dict.fromkeys(CRASH_AT_POINT, "restart"),
     **dict.fromkeys(("pause", "throttle"), "resume"),
     **dict.fromkeys(("skew", "drift", "strobe"), "reset-clocks"),
     **dict.fromkeys(("rot", "damage", "fail-fsync", "slow-fsync", "fill-disk"), "mend-disk"),

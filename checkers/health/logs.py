@@ -25,7 +25,16 @@ from sunder.checkers.verdict import (
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
 from sunder.history.history import NEVER, History, Operation
 
-DISK_FAULTS = ("fail-fsync", "fill-disk", "rot", "damage", "wipe", "rollback", "power-loss")
+DISK_FAULTS = (
+    "fail-fsync",
+    "fill-disk",
+    "rot",
+    "damage",
+    "wipe",
+    "rollback",
+    "power-loss",
+    "power-loss-at-point",
+)
 """The faults that can explain a disk error of the built-in store on the same node."""
 
 _FULL = re.compile(r"no space left|ENOSPC|quota exceeded", re.IGNORECASE)

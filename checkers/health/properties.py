@@ -257,6 +257,7 @@ LOSES_DATA = frozenset(
         "damage",
         "fail-fsync",
         "power-loss",
+        "power-loss-at-point",
         "leave",
         "join",
         "replace",

@@ -40,7 +40,7 @@ JUDGE_BEGINNINGS = frozenset(
 """The checkers for which no later operation can make an invalid history valid."""
 
 DESTROYING = frozenset(
-    ["kill", "stop", "power", "wipe", "rollback", "rot", "fsync", "disk-full", "membership"]
+    ["kill", "stop", "power", "wipe", "rollback", "rot", "fsync", "disk-full", "membership", "point"]
 )
 """The fault families after which a node may lack data that it had before."""
 

@@ -16,7 +16,7 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
-from sunder.checkers.health.faults import BACKUP
+from sunder.checkers.health.faults import BACKUP, CRASH_AT_POINT
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
@@ -105,8 +105,9 @@ def _list_needed_operations(workload: Workload) -> list[str]:
 def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
     """Returns what every system guarantees about its processes and logs in a run with these faults."""
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
+    alike = {*families, *(CRASH_AT_POINT.values() if "point" in families else ())}
     parameters = CrashGuarantee(
-        expected=tuple(each for each in database.expected_exits if each.fault in families),
+        expected=tuple(each for each in database.expected_exits if each.fault in alike),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
     return {"logs": True, "crashes": msgspec.to_builtins(parameters) or True}

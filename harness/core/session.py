@@ -162,7 +162,8 @@ def open_session(
     families = required_families(test, planned)
     supports = {family: _find_support(cluster, family) for family in families}
     if test.schedule is None:
-        _require_support(cluster, supports)
+        implied = [family for family in test.needed_families if family not in test.families]
+        _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
     journal = MemoryJournal(header) if folder is None else Journal(folder / "history.jsonl", header)
     recorder = Recorder(journal, world.now_ns)

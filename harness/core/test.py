@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.verdict import Checker
+from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
 from sunder.harness.core.world import World
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
+from sunder.nemeses.point import PowerLossAtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
 
@@ -116,6 +118,15 @@ class Test:
         """The names of the families of faults."""
         chosen = (each.name for each in self.faults)
         return tuple(dict.fromkeys([*chosen, *(self.script.families if self.script else ())]))
+
+    @property
+    def needed_families(self) -> tuple[str, ...]:
+        """The families that the world and the database must support. A power loss at a point also needs `power`."""
+        written = [*(self.schedule.faults if self.schedule else ())]
+        if self.script and "point" in self.families:
+            written += self.script.plan(self.nodes, Draws(self.seed))
+        cuts_power = any(isinstance(each.fault, PowerLossAtPoint) for each in written)
+        return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power]))
 
     @property
     def checker_names(self) -> tuple[str, ...]:

@@ -74,7 +74,7 @@ def _of_class(test: Test) -> Iterator[str]:
 def _of_faults(test: Test) -> Iterator[str]:
     database, world, families = test.database, test.world, set(test.families)
     refused = database.refused_faults()
-    if excluded := [f"{family} ({refused[family]})" for family in test.families if family in refused]:
+    if excluded := [f"{family} ({refused[family]})" for family in test.needed_families if family in refused]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
     if BACKUP in families and not database.defines("restore"):
         yield f"{database.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"

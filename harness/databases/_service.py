@@ -30,7 +30,7 @@ class Service(sunder.Database):
     packages = ("tinyproxy-bin",)
     port = 8888
     excluded_faults = dict.fromkeys(
-        ("kill", "stop", "pause", "throttle", "clock", "power", "disk-full", "slow-disk"), OWN_NODES
+        ("kill", "stop", "pause", "throttle", "clock", "power", "disk-full", "slow-disk", "point"), OWN_NODES
     )
     emulator = ""
     """The command that starts the emulator in FOLDER."""

@@ -77,7 +77,7 @@ class ContainerWorld(RealWorld):
             folder,
             project=self.read_project(database),
             running=self.finds_running_nodes(database),
-            families=test.families,
+            families=test.needed_families,
             leave_running=keep,
             data=database.data,
             data_mb=database.data_mb,
@@ -122,7 +122,7 @@ class Docker(ContainerWorld):
                 test.nodes,
                 image,
                 folder,
-                families=test.families,
+                families=test.needed_families,
                 leave_running=keep,
                 isolated=database.isolated,
             )

@@ -34,6 +34,8 @@ LOGGER = logging.getLogger(__name__)
 
 TRY_S = 60.0
 
+NO_POINTS = "sunder puts no breakpoints into the programs of pods: use --world docker"
+
 
 class Pods(Provider):
     def __init__(
@@ -73,6 +75,7 @@ class Pods(Provider):
         }
         processes = mechanisms(PodNode.mechanisms)
         supports |= {family: Support(family, mechanism) for family, mechanism in processes.items()}
+        supports["point"] = Support("point", remedy=NO_POINTS)
         remedy = "disk faults could destroy the data of pods that sunder did not create"
         return supports | {family: Support(family, remedy=remedy) for family in Disks.families}
 

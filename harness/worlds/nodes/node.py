@@ -179,6 +179,12 @@ class RunningNode:
         return ""
 
     @property
+    def pids(self) -> list[int]:
+        """The program's first process, and the process that serves clients, which need not be its descendant."""
+        server = self._listener.server
+        return sorted({self.pid, server.pid if server else self.pid})
+
+    @property
     def endpoint(self) -> tuple[str, int]:
         """The address and the port at which this machine reaches the node's program."""
         return ("127.0.0.1", self.tunnel_port) if self.tunnel_port else (self.address, self.program.port)
@@ -299,7 +305,7 @@ class RunningNode:
         if is_dead and self.root:  # the files of a container can be read only while it runs
             return
         server = self._listener.server
-        pids = {self.pid, server.pid if server else self.pid} if not is_dead else ()
+        pids = self.pids if not is_dead else ()
         folders = () if self._has_searched else (self.program.directory, FOLDER, *self.shared_folders)
         named = [each if each.startswith("/") else f"{FOLDER}/{each}" for each in self.program.logs]
         processes = TREE + "".join(f"tree {pid}; " for pid in pids)

@@ -27,6 +27,7 @@ from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
+from sunder.harness.worlds.nodes.mechanisms.points import Points
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
@@ -41,7 +42,8 @@ from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.fault import Action, Evidence, Quiesce
-from sunder.nemeses.process import ProcessFault, Restart
+from sunder.nemeses.point import PointFault, PowerLossAtPoint
+from sunder.nemeses.process import Kill, PowerLoss, ProcessFault, Restart
 from sunder.nemeses.target import nodes_in
 
 T = TypeVar("T")
@@ -388,8 +390,20 @@ class NodesWorld:
             if isinstance(fault, DatabaseFault | Quiesce):
                 raise by_others(fault)
             assert set(nodes_in(fault)) <= self._nodes.keys(), fault
+            if isinstance(fault, PointFault):
+                return await self._strike_point(fault)
             # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
             return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
+
+    async def _strike_point(self, fault: PointFault) -> Evidence:
+        """Holds a thread at a point. Ends the process as other faults do, so that the same rules judge its exit."""
+        points = self._mechanism(fault.family)
+        assert isinstance(points, Points), points
+        if isinstance(fault, PowerLossAtPoint):
+            return await points.strike(
+                fault, partial(self._mechanism("power").inject, PowerLoss(fault.nodes))
+            )
+        return await points.strike(fault, partial(self._processes.inject, Kill(fault.nodes)))
 
     async def _upgrade(self, nodes: list[RunningNode], version: str) -> Evidence:
         """Starts another version of the system on each node whose process has exited.

@@ -57,7 +57,7 @@ class RealWorld(World):
             programs.build,
             self.provide(test, folder or scratch.until_exit("run")),
             test.seed,
-            families=test.families,
+            families=test.needed_families,
             begin=begin,
             clients=clients,
         )
@@ -78,6 +78,8 @@ class RealWorld(World):
                 "membership needs nodes that sunder starts from `command`, or from `image` and `data`: "
                 f"add them to {name}, or leave out membership"
             )
+        if "point" in test.families and self.finds_running_nodes(database):
+            yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
         if not database.client_port:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < database.nodes_min and self.starts_programs(database):

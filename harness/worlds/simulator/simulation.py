@@ -30,7 +30,7 @@ from sunder.harness.core.world import (
 )
 from sunder.harness.worlds.link_quality import Train, link_states
 from sunder.harness.worlds.simulator.client_faults import ClientFaults
-from sunder.harness.worlds.simulator.injector import MECHANISMS, FaultInjector
+from sunder.harness.worlds.simulator.injector import MECHANISMS, NO_POINTS, FaultInjector
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.processes import SimProcess
@@ -113,6 +113,8 @@ def find_support(family: str) -> Support:
         return BY_THE_DATABASE
     if family == "client":
         return Support(family, "frozen and cut connections of clients")
+    if family == "point":
+        return Support(family, remedy=NO_POINTS)
     if family in MECHANISMS:
         return Support(family, MECHANISMS[family])
     return Support(

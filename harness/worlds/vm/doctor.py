@@ -10,6 +10,7 @@ from sunder.harness.worlds.containers.engine import DockerProblem, engine
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.vm.machine import INSTALL, QEMU
 from sunder.harness.worlds.vm.saved import CACHE, ENGINE
+from sunder.harness.worlds.vm.world import NO_POINTS
 from sunder.nemeses.fault import FAMILIES
 
 
@@ -27,7 +28,8 @@ def examine_emulator() -> Diagnosis:
     if remedy := next((check.advice for check in checks if check.advice), ""):
         return Diagnosis(diagnosis.without(remedy), checks)
     how = "the same mechanism as in containers, with the emulated machine's own kernel"
-    return Diagnosis({family: Support(family, how) for family in FAMILIES}, checks)
+    supports = {family: Support(family, how) for family in FAMILIES}
+    return Diagnosis(supports | {"point": Support("point", remedy=NO_POINTS)}, checks)
 
 
 def _checks() -> list[Check]:

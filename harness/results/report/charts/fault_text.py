@@ -8,6 +8,7 @@ from sunder.harness.results.wording import cut, duration, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
+from sunder.nemeses.point import PointFault, describe_place
 
 TEXT_MAX = 160
 
@@ -15,9 +16,13 @@ TEXT_MAX = 160
 def read_fault(o: Operation) -> faults.Action | None:
     """Returns the fault of a nemesis operation. Returns None if another tool recorded the operation in its own format."""
     try:
-        return msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Action)
+        fault = msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Action)
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
+    if isinstance(fault, PointFault) and o.complete is not None:
+        struck = mapping(mapping(o.complete.value).get("after")).get("point")
+        return msgspec.structs.replace(fault, point=struck if isinstance(struck, str) else "")
+    return fault
 
 
 def label(o: Operation) -> str:
@@ -53,6 +58,9 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Drift():
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
             return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
+        case faults.HoldAtPoint() | faults.KillAtPoint() | faults.PowerLossAtPoint() if fault.point:
+            said = _describe_strike(fault)
+            return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))
             ends = "end of " * isinstance(fault, faults.EndCustom)
@@ -64,6 +72,18 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
                 dict.fromkeys(hit, fault.effect) if isinstance(fault, faults.Disruption) else {}
             )
             return effects, " ".join((name, *hit)) + _parameters(fault)
+
+
+def _describe_strike(fault: PointFault) -> str:
+    """Says what happens at a point.
+
+    >>> _describe_strike(faults.KillAtPoint(("n1",), "wal.sync", 12_000_000))
+    'killed in `wal.sync`, after 12 ms'
+    """
+    place, hold = describe_place(cut(fault.point, TEXT_MAX)), f"{fault.hold_ns / 1e6:g} ms"
+    if isinstance(fault, faults.HoldAtPoint):
+        return f"{fault.effect} {place}, for {hold}"
+    return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
 
 
 def _format_signed(ns: int) -> str:

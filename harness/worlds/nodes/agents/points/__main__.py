@@ -1,0 +1,133 @@
+"""Learns the points of a node's processes, and holds a thread at one of them.
+
+    python3 -m agents.points SHELL FOLDER
+
+The program answers requests in FOLDER (see requests.py), until the process SHELL exits. The requests are:
+
+    attach   follows the processes `roots` and their descendants, whose data is in `directory`
+    learn    notes all points that they pass
+    arm      holds the first thread that reaches one of `points` for `hold_ns`. With `freeze`, it then pauses all
+             processes, so that the harness can kill them in this state
+    look     changes nothing
+    leave    removes all breakpoints, and lets all threads go on
+
+Each answer has the points that were `seen` since the last one, the point that was `reached`, and whether any thread is
+still `traced`. After the hold, it also has `held_ns`, and says how long ago the hold ended.
+
+The program leaves by itself before it exits, and if the harness sends no request for LEASE_S.
+"""
+
+import contextlib
+import os
+import select
+import signal
+import sys
+import time
+from typing import Any
+
+from ..clock import descendants  # noqa: TID252  on nodes, the package has another name
+from ..requests import Requests  # noqa: TID252
+from .tracer import Tracer, read_status
+
+LEASE_S = 10.0
+LEAVE_S = 3.0
+"""The maximum time to wait for threads that cannot stop, for example because they wait for a slow disk."""
+STEP_S = 0.005
+REST_S = 0.5
+
+
+class Control:
+    """Handles requests, and ends each hold on time."""
+
+    def __init__(self) -> None:
+        self.tracer = Tracer("")
+        self._hold_ns = self._held_ns = 0
+        self._freezes = False
+        self._frozen: set[int] = set()
+        self._asked_s = 0.0
+
+    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
+        self._asked_s = time.monotonic()
+        match request["do"]:
+            case "attach":
+                self.leave()
+                if not self.tracer.is_idle:
+                    raise OSError("a thread has not stopped since the last fault")
+                self.tracer, self._held_ns = Tracer(request["directory"]), 0
+                self.tracer.attach({pid for root in request["roots"] for pid in descendants(root)})
+            case "learn":
+                self.tracer.learn()
+            case "arm":
+                self._hold_ns, self._freezes = request["hold_ns"], request["freeze"]
+                self.tracer.arm(request["points"])
+            case "leave":
+                self.leave()
+            case _:
+                pass
+        tracer = self.tracer
+        seen, tracer.seen = tracer.seen, {}
+        return {
+            "seen": seen,
+            "reached": tracer.reached,
+            "traced": not tracer.is_idle,
+            "held_ns": self._held_ns,
+            "ago_ns": time.monotonic_ns() - tracer.reached_ns - self._held_ns,
+        }
+
+    def step(self) -> None:
+        tracer = self.tracer
+        if time.monotonic() - self._asked_s > LEASE_S:
+            self.leave()
+        elif not tracer.held or self._held_ns:
+            tracer.step(STEP_S)
+        elif (left_ns := tracer.reached_ns + self._hold_ns - time.monotonic_ns()) > 0:
+            tracer.step(min(STEP_S, left_ns / 1e9))
+        else:
+            self._end_hold()
+
+    def _end_hold(self) -> None:
+        tracer = self.tracer
+        if self._freezes:
+            self._frozen = tracer.pids
+            _send(self._frozen, signal.SIGSTOP)
+        if read_status(tracer.held, "State") == "t":  # the kernel confirms that the thread still waits
+            self._held_ns = time.monotonic_ns() - tracer.reached_ns
+        if not (self._freezes and self._held_ns):
+            tracer.release()
+        tracer.leave()
+
+    def leave(self) -> None:
+        tracer, deadline = self.tracer, time.monotonic() + LEAVE_S
+        tracer.leave()
+        tracer.release()
+        while not tracer.is_idle and time.monotonic() < deadline:
+            tracer.step(STEP_S)
+        _send(self._frozen, signal.SIGCONT)
+        self._frozen = set()
+        if tracer.is_idle:
+            tracer.close()
+
+
+def _send(pids: set[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def main() -> None:
+    shell, folder = sys.argv[1:]
+    requests, control = Requests(folder), Control()
+    # A signal must not end this program between two changes of a process, so it is only noticed in the loop.
+    endings = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD, *endings})
+    try:
+        while os.path.exists(f"/proc/{shell}/exe") and not endings & signal.sigpending():
+            if select.select([requests.fd], [], [], REST_S if control.tracer.is_idle else 0)[0]:
+                requests.handle(control.answer)
+            control.step()
+    finally:
+        control.leave()
+
+
+if __name__ == "__main__":
+    main()

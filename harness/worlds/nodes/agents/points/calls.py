@@ -1,0 +1,98 @@
+"""Names the system calls that change a file or write a log line. Names stay the same from run to run."""
+
+import os
+import re
+import struct
+from collections.abc import Callable, Sequence
+
+BEFORE, AFTER, LOG = "before ", "after ", "log "
+"""The first words of the points at system calls. The name of a function has no space."""
+
+WRITE, WRITEV = 1, 20
+ON_DESCRIPTOR = {
+    **dict.fromkeys((WRITE, 18, WRITEV, 296, 328), "write"),
+    **dict.fromkeys((74, 75, 277), "sync"),
+    77: "truncate",
+    285: "allocate",
+}
+"""The calls of x86-64 whose first argument is an open file, by their numbers."""
+
+ON_PATH = {
+    76: ("truncate", 0),
+    82: ("rename", 0),
+    83: ("mkdir", 0),
+    84: ("delete", 0),
+    86: ("link", 0),
+    87: ("delete", 0),
+    257: ("create", 1),
+    258: ("mkdir", 1),
+    263: ("delete", 1),
+    264: ("rename", 1),
+    265: ("link", 1),
+    316: ("rename", 1),
+}
+"""The calls that take a path, each with the position of this argument."""
+
+OPENAT = 257
+WORDS_MAX = 8
+
+_NO_FILE = re.compile(r"/(proc|sys|dev)/")
+_LOG_FILE = re.compile(r"^/var/log/|/logs?/|\.(log|out|err)$")
+_NUMBER = re.compile(r"(?<![a-zA-Z])(?=[a-fA-F]*\d)[0-9a-fA-F]{4,}(?![g-zG-Z])|\d+")
+_MESSAGE = re.compile(r'\b(?:msg|message)"?[:=] ?"([^"]+)')
+
+
+def name_call(
+    thread: int, number: int, arguments: Sequence[int], read: Callable[[int, int], bytes], directory: str
+) -> tuple[str, str]:
+    """Returns the points before and after a call. Each may be empty. `read(address, size)` reads the caller's memory."""
+    if number in ON_PATH:
+        verb, position = ON_PATH[number]
+        if number == OPENAT and not arguments[2] & os.O_CREAT:
+            return "", ""
+        path = read(arguments[position], 512).partition(b"\0")[0].decode(errors="replace")
+    else:
+        verb = ON_DESCRIPTOR[number]
+        try:
+            path = os.readlink(f"/proc/{thread}/fd/{arguments[0]}").removesuffix(" (deleted)")
+        except OSError:
+            return "", ""
+        is_data = f"{path}/".startswith(f"{directory}/")
+        if not is_data and (arguments[0] in (1, 2) or _LOG_FILE.search(path)):
+            words = name_line(_read_written(number, arguments, read))
+            return "", words and LOG + words
+        if not path.startswith("/"):  # a socket or a pipe
+            return "", ""
+    if not path or _NO_FILE.match(path):
+        return "", ""
+    operation = f"{verb} {name_file(path, directory)}"
+    return BEFORE + operation, AFTER + operation
+
+
+def _read_written(number: int, arguments: Sequence[int], read: Callable[[int, int], bytes]) -> str:
+    parts = [(arguments[1], arguments[2])] if number == WRITE else []
+    if number == WRITEV:
+        vector = read(arguments[1], 16 * min(arguments[2], 4))
+        parts = [*struct.iter_unpack("<QQ", vector[: len(vector) // 16 * 16])]
+    return b"".join(read(address, min(size, 1024)) for address, size in parts).decode(errors="replace")
+
+
+def name_file(path: str, directory: str) -> str:
+    """Returns the path within the data directory, with `#` in place of each number.
+
+    >>> name_file("/data/wal/00000000000000a3-0001.wal", "/data"), name_file("/data", "/data")
+    ('wal/#-#.wal', '.')
+    """
+    return _NUMBER.sub("#", "." if path == directory else path.removeprefix(f"{directory}/"))
+
+
+def name_line(text: str) -> str:
+    """Returns the first words of a log line that contain no number. Of a structured line, only the message counts.
+
+    >>> name_line("2025-01-02 10:00:01 [INFO] n2 saved snapshot 17"), name_line('{"ts":1,"msg":"lost leader"}')
+    ('INFO saved snapshot', 'lost leader')
+    """
+    line = text.strip().partition("\n")[0]
+    message = _MESSAGE.search(line)
+    words = (word.strip("[](){}:,.;\"'") for word in (message[1] if message else line).split())
+    return " ".join([word for word in words if re.fullmatch(r"[A-Za-z_-]{2,}", word)][:WORDS_MAX])

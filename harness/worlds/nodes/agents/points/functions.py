@@ -1,0 +1,171 @@
+"""Finds the functions of a program in its ELF symbols or in Go's function table, and sets breakpoints on them."""
+
+import contextlib
+import mmap
+import os
+import re
+import struct
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+BREAKPOINT = 0xCC
+SINGLE_WRITES_MAX = 200
+"""More bytes than this are changed with one large write."""
+
+GO_TABLES = {b"\xfa\xff\xff\xff\0\0": 16, b"\xf0\xff\xff\xff\0\0": 18, b"\xf1\xff\xff\xff\0\0": 20}
+"""The first bytes of Go's function table, and the release 1.x that introduced each format."""
+
+_OF_LANGUAGE = re.compile(r"_|<|(std|core|alloc|__gnu_cxx)::")
+"""Matches the functions of the compiler and the standard library in C, C++ and Rust."""
+
+
+class Function(NamedTuple):
+    name: str
+    owner: str
+    """Who has published a function in Go, such as `github.com/nats-io`. Empty for `main` and for other languages."""
+    first_byte: int
+
+
+def read_functions(path: str) -> dict[int, Function]:
+    """Returns the functions of an x86-64 program by their offsets in its file. Leaves out the standard library."""
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
+        try:
+            return _read_elf(image) if image[:5] == b"\x7fELF\x02" and image[18] == 62 else {}
+        except (struct.error, IndexError, KeyError):  # a packed program, or one without sections
+            return {}
+
+
+def _read_elf(image: mmap.mmap) -> dict[int, Function]:
+    (table,), (size, count, names) = struct.unpack_from("<Q", image, 40), struct.unpack_from("<3H", image, 58)
+    headers = [struct.unpack_from("<IIQQQQI", image, table + i * size) for i in range(count)]
+    sections = {_read_text(image, headers[names][4] + each[0]): each for each in headers}
+    _, _, _, start, offset, length, _ = sections[".text"]
+    go = next((each for name, each in sections.items() if name.endswith(".gopclntab")), None)
+    symbols = sections.get(".symtab") or sections.get(".dynsym")
+    # With C code in a Go program, Go's table does not begin at the section, and only a relocation says where it does.
+    named = [*_list_go_functions(image, go[4], start, is_pure=".plt.got" not in sections)] if go else []
+    if not named and symbols:
+        is_go = ".go.buildinfo" in sections
+        for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
+            named.append((address, *(shorten_go_name(symbol) if is_go else (demangle(symbol), ""))))
+    found = (
+        (address - start + offset, name, owner)
+        for address, name, owner in named
+        if name and start <= address < start + length
+    )
+    return {at: Function(name, owner, image[at]) for at, name, owner in found if image[at] != BREAKPOINT}
+
+
+def _read_text(image: mmap.mmap, offset: int) -> str:
+    return image[offset : image.find(b"\0", offset)].decode(errors="replace")
+
+
+def _list_symbols(image: mmap.mmap, offset: int, size: int, names: int) -> Iterator[tuple[int, str]]:
+    for name, kind, _, section, address, length in struct.iter_unpack(
+        "<IBBHQQ", image[offset : offset + size]
+    ):
+        if kind & 15 == 2 and section and length:
+            yield address, _read_text(image, names + name)
+
+
+def _list_go_functions(
+    image: mmap.mmap, table: int, text: int, *, is_pure: bool
+) -> Iterator[tuple[int, str, str]]:
+    """Yields the address, the name and the owner of each function. `text` is the address of the program's code."""
+    release = GO_TABLES.get(image[table : table + 6])
+    if release is None:
+        return
+    if release == 16:
+        count, _, names, _, _, _, entries = struct.unpack_from("<7Q", image, table + 8)
+        base, layout = 0, struct.Struct("<QQ")
+    else:
+        count, _, base, names, _, _, _, entries = struct.unpack_from("<8Q", image, table + 8)
+        if not (base or is_pure):
+            return
+        base, layout = base or text, struct.Struct("<II")
+    first = table + entries
+    for address, details in layout.iter_unpack(image[first : first + count * layout.size]):
+        (name,) = struct.unpack_from("<i", image, first + details + layout.size // 2)
+        yield base + address, *shorten_go_name(_read_text(image, table + names + name))
+
+
+def shorten_go_name(symbol: str) -> tuple[str, str]:
+    """Returns the name of a function without its import path, and its owner. Both are empty for the standard library.
+
+    >>> shorten_go_name("github.com/acme/db/wal.(*Log).sync"), shorten_go_name("net/http.Get")
+    (('wal.Log.sync', 'github.com/acme'), ('', ''))
+    """
+    *folders, last = symbol.replace("[...]", "").partition("[")[0].split("/")
+    if not (("." in folders[0] and ":" not in folders[0]) if folders else last.startswith("main.")):
+        return "", ""
+    if re.match(r"[^.]+\.init\b", last):  # runs before `main`
+        return "", ""
+    if len(folders) > 1 and re.match(r"v\d+\.", last):  # the path ends with the version of the module
+        last = folders[-1] + last[last.index(".") :]
+    owner = "/".join(folders[: 2 if folders and folders[0].startswith("git") else 1])
+    return last.replace("(*", "").replace(")", ""), owner
+
+
+def demangle(symbol: str) -> str:
+    """Returns the name of a function in C, C++ or Rust, without its parameters. It is empty for the standard library.
+
+    >>> demangle("_ZN2db3Log4syncEv"), demangle("_ZN2db4sync17h0123456789abcdefE"), demangle("_ZNSt6vectorD1Ev")
+    ('db::Log::sync', 'db::sync', '')
+    """
+    if prefix := re.match(r"_ZN?[KL]?", symbol):
+        parts: list[str] = []
+        rest = symbol[prefix.end() :]
+        while digits := re.match(r"\d+", rest):
+            end = digits.end() + int(digits[0])
+            parts.append(rest[digits.end() : end])
+            rest = rest[end:] if "N" in prefix[0] else ""
+        symbol = "::".join(part for part in parts if not re.fullmatch(r"h[0-9a-f]{16}", part))
+    return "" if _OF_LANGUAGE.match(symbol) else symbol
+
+
+class Code:
+    """The functions in the memory of one process."""
+
+    def __init__(self, pid: int, functions: dict[int, Function]) -> None:
+        """`functions` are those of the process's program. Raises OSError if the process has exited."""
+        self.functions: dict[int, Function] = {}
+        """The functions by their addresses."""
+        self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR)
+        program = os.readlink(f"/proc/{pid}/exe")
+        with open(f"/proc/{pid}/maps") as maps:
+            for span, rights, offset, _, _, *path in (line.rstrip("\n").split(None, 5) for line in maps):
+                if rights == "r-xp" and path == [program]:
+                    start, end = (int(each, 16) for each in span.split("-"))
+                    shift = start - int(offset, 16)
+                    self.functions |= {
+                        at + shift: each for at, each in functions.items() if start <= at + shift < end
+                    }
+
+    def read(self, address: int, size: int) -> bytes:
+        """Returns a part of the memory, or nothing if the address is not valid."""
+        try:
+            return os.pread(self._memory, size, address)
+        except (OSError, OverflowError):
+            return b""
+
+    def set_breakpoints(self, addresses: Collection[int]) -> None:
+        self._write(dict.fromkeys(addresses, BREAKPOINT))
+
+    def remove_breakpoints(self, addresses: Collection[int]) -> None:
+        self._write({at: self.functions[at].first_byte for at in addresses})
+
+    def _write(self, changes: dict[int, int]) -> None:
+        """Changes single bytes. This is safe while threads run, because each byte begins an instruction."""
+        with contextlib.suppress(OSError, IndexError):  # the process has exited
+            if len(changes) <= SINGLE_WRITES_MAX:
+                for at, byte in changes.items():
+                    os.pwrite(self._memory, bytes([byte]), at)
+                return
+            first = min(changes)
+            code = bytearray(os.pread(self._memory, max(changes) + 1 - first, first))
+            for at, byte in changes.items():
+                code[at - first] = byte
+            os.pwrite(self._memory, code, first)
+
+    def close(self) -> None:
+        os.close(self._memory)

@@ -1,0 +1,276 @@
+"""Follows all threads of a node with ptrace, notes the points that they pass, and holds one of them at an armed point.
+
+A function gets a breakpoint, which is removed at its first hit. System calls stop a thread twice, so they are followed
+only while they are needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
+and then lets a thread go only when no trap is on its way to it. Forked children inherit breakpoints, so they are
+followed too. The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
+"""
+
+import contextlib
+import ctypes
+import os
+import re
+import signal
+import struct
+import time
+from collections.abc import Callable, Iterable
+
+from .calls import AFTER, BEFORE, LOG, ON_DESCRIPTOR, ON_PATH, name_call
+from .functions import Code, Function, read_functions
+
+PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
+GETEVENTMSG, GETSIGINFO, SEIZE, INTERRUPT, LISTEN, GET_SYSCALL_INFO = (
+    0x4201,
+    0x4202,
+    0x4206,
+    0x4207,
+    0x4208,
+    0x420E,
+)
+OPTIONS = 0x1F
+"""Marks the stops at system calls, and follows fork, vfork, clone and exec."""
+BIRTHS, EXEC, STOP = (1, 2, 3), 4, 128
+RIP = 128
+"""The offset of the instruction pointer among a thread's registers."""
+AT_CALL = signal.SIGTRAP | 0x80
+FROM_KERNEL = 0x80
+ALL_THREADS = 0x40000000
+
+_WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
+"""Matches the programs around a database, which have no points."""
+_INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
+"""Matches the programs whose functions are not those of the database."""
+
+LIBC = ctypes.CDLL(None, use_errno=True)
+LIBC.ptrace.argtypes = [ctypes.c_long] * 4
+LIBC.ptrace.restype = ctypes.c_long
+_BUFFER = ctypes.create_string_buffer(128)
+_AT = ctypes.addressof(_BUFFER)
+
+_programs: dict[tuple[int, int, int], dict[int, Function]] = {}
+
+
+class Process:
+    def __init__(self, pid: int) -> None:
+        """Raises OSError if the process has exited."""
+        path = f"/proc/{pid}/exe"
+        name, file = os.path.basename(os.readlink(path)), os.stat(path)
+        self.has_points = not _WRAPPER.fullmatch(name)
+        key = file.st_dev, file.st_ino, file.st_mtime_ns
+        if key not in _programs:
+            _programs[key] = (
+                read_functions(path) if self.has_points and not _INTERPRETER.fullmatch(name) else {}
+            )
+        self.code = Code(pid, _programs[key])
+
+
+class Tracer:
+    """Follows the threads from `attach` until `leave`. Call `step` until `is_idle`."""
+
+    def __init__(self, directory: str) -> None:
+        self.seen: dict[str, str] = {}
+        """The points that threads have passed, each with the owner of its function."""
+        self.reached = ""
+        """The armed point at which a thread is held, or was held."""
+        self.reached_ns = 0
+        self.held = 0
+        """The thread that is held."""
+        self._directory = directory
+        self._threads: dict[int, Process | None] = {}
+        self._processes: dict[int, Process] = {}
+        self._gone: set[int] = set()
+        self._after: dict[int, str] = {}
+        """The point that each thread reaches when its system call returns."""
+        self._is_armed: Callable[[str], object] = lambda point: False
+        self._breaks_at: Callable[[str], object] | None = None
+        self._follows_calls = False
+        self._is_leaving = False
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._threads
+
+    @property
+    def pids(self) -> set[int]:
+        """The processes that are followed."""
+        return self._processes.keys() & self._threads.keys()
+
+    def attach(self, pids: Iterable[int]) -> None:
+        """Begins to follow these processes. Raises OSError if none of them can be traced."""
+        error = 0
+        for pid in pids:
+            tried = set(self._threads)
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                # A thread may start another one before it is followed.
+                while new := {*map(int, os.listdir(f"/proc/{pid}/task"))} - tried:
+                    tried |= new
+                    for thread in new:
+                        if LIBC.ptrace(SEIZE, thread, 0, OPTIONS):
+                            error = ctypes.get_errno()
+                        else:
+                            self._threads[thread] = self._find_process(pid)
+        if error and not self._threads:
+            raise OSError(error, f"its processes cannot be traced ({os.strerror(error)})")
+
+    def learn(self) -> None:
+        """Notes all points from now on."""
+        self._watch(lambda name: True, follows_calls=True)
+
+    def arm(self, patterns: list[str]) -> None:
+        """Holds the first thread that reaches one of these points. In a pattern, `*` stands for any text."""
+        self._is_armed = re.compile(
+            "|".join(re.escape(each).replace(r"\*", ".*") for each in patterns)
+        ).fullmatch
+        calls = [each for each in patterns if each.startswith((BEFORE, AFTER, LOG, "*"))]
+        self._watch(self._is_armed, follows_calls=bool(calls))
+
+    def _watch(self, breaks_at: Callable[[str], object], *, follows_calls: bool) -> None:
+        if self._is_leaving or self.reached:
+            return
+        self._breaks_at = breaks_at
+        for process in self._processes.values():
+            self._set_breakpoints(process)
+        if follows_calls and not self._follows_calls:
+            self._after.clear()
+            self._interrupt()
+        self._follows_calls = follows_calls
+
+    def _set_breakpoints(self, process: Process) -> None:
+        if breaks_at := self._breaks_at:
+            code = process.code
+            code.set_breakpoints([at for at, each in code.functions.items() if breaks_at(each.name)])
+
+    def _interrupt(self) -> None:
+        for thread in self._threads.keys() - {self.held}:
+            if LIBC.ptrace(INTERRUPT, thread, 0, 0):
+                self._forget(thread)
+
+    def leave(self) -> None:
+        """Removes all breakpoints, and begins to let all threads go, except the one that is held."""
+        if not self._is_leaving:
+            self._is_leaving = True
+            for process in self._processes.values():
+                self._restore(process)
+            self._interrupt()
+
+    def _restore(self, process: Process) -> None:
+        if self._breaks_at:
+            process.code.remove_breakpoints(process.code.functions)
+
+    def release(self) -> None:
+        """Lets the held thread go on."""
+        thread, self.held = self.held, 0
+        if thread:
+            self._resume(thread, 0)
+
+    def close(self) -> None:
+        while self._processes:
+            self._processes.popitem()[1].code.close()
+
+    def step(self, wait_s: float) -> None:
+        """Handles the stops of threads for this long, or until one reaches an armed point. SIGCHLD must be blocked."""
+        deadline, reached = time.monotonic() + wait_s, self.reached
+        while self._threads and reached == self.reached and (left := deadline - time.monotonic()) > 0:
+            try:
+                thread, status = os.waitpid(-1, os.WNOHANG | ALL_THREADS)
+            except ChildProcessError:
+                self._threads.clear()
+                return
+            if not thread:
+                signal.sigtimedwait([signal.SIGCHLD], left)
+            elif os.WIFSTOPPED(status):
+                self._handle_stop(thread, os.WSTOPSIG(status), status >> 16)
+            else:
+                self._forget(thread)
+
+    def _forget(self, thread: int) -> None:
+        self._threads.pop(thread, None)
+        self._gone.add(thread)
+        if thread == self.held:
+            self.held = 0
+
+    def _find_process(self, pid: int) -> Process | None:
+        if pid not in self._processes:
+            try:
+                process = self._processes[pid] = Process(pid)
+            except OSError:
+                return None
+            (self._restore if self._is_leaving else self._set_breakpoints)(process)
+        return self._processes[pid]
+
+    def _handle_stop(self, thread: int, number: int, event: int) -> None:
+        if event == EXEC:
+            if (former := _read_event(thread)) != thread:
+                self._forget(former)
+            if replaced := self._processes.pop(thread, None):
+                replaced.code.close()
+            self._threads[thread] = None
+        process = self._threads.get(thread)
+        if process is None:
+            process = self._threads[thread] = self._find_process(int(read_status(thread, "Tgid") or 0))
+        point, passed = "", 0
+        if event in BIRTHS:
+            if (child := _read_event(thread)) not in self._gone:
+                self._threads.setdefault(child, None)
+        elif event == STOP and number != signal.SIGTRAP and not self._is_leaving:
+            LIBC.ptrace(LISTEN, thread, 0, 0)  # the process is paused, and must stay so
+            return
+        elif number == AT_CALL:
+            point = self._pass_call(thread, process) if process and process.has_points else ""
+        elif not event:
+            point = self._pass_breakpoint(thread, process) if process and number == signal.SIGTRAP else ""
+            passed = 0 if point else number
+        if point and not (self._is_leaving or self.reached) and self._is_armed(point):
+            self.reached, self.reached_ns, self.held = point, time.monotonic_ns(), thread
+            self._follows_calls = False  # the other threads run at full speed during the hold
+        else:
+            self._resume(thread, passed)
+
+    def _resume(self, thread: int, passed: int) -> None:
+        """Lets a stopped thread continue, with the signal `passed`."""
+        if not self._is_leaving:
+            LIBC.ptrace(SYSCALL if self._follows_calls else CONT, thread, 0, passed)
+        elif int(read_status(thread, "SigPnd") or "0", 16) >> (signal.SIGTRAP - 1) & 1:
+            LIBC.ptrace(CONT, thread, 0, passed)  # it has hit a breakpoint, and stops again at once
+        elif not LIBC.ptrace(DETACH, thread, 0, passed):  # otherwise it was killed, and `step` sees its exit
+            self._forget(thread)
+
+    def _pass_breakpoint(self, thread: int, process: Process) -> str:
+        """Removes the breakpoint that a thread has hit, and returns its point. Returns "" for any other trap."""
+        LIBC.ptrace(GETSIGINFO, thread, 0, _AT)
+        address = LIBC.ptrace(PEEKUSER, thread, RIP, 0) - 1
+        function = process.code.functions.get(address)
+        if function is None or struct.unpack_from("<i", _BUFFER, 8)[0] != FROM_KERNEL:
+            return ""
+        process.code.remove_breakpoints([address])
+        LIBC.ptrace(POKEUSER, thread, RIP, address)
+        self.seen[function.name] = function.owner
+        return function.name
+
+    def _pass_call(self, thread: int, process: Process) -> str:
+        """Returns the point of a thread that begins or ends a system call, or ""."""
+        if LIBC.ptrace(GET_SYSCALL_INFO, thread, len(_BUFFER), _AT) <= 0:
+            return ""
+        point = self._after.pop(thread, "")
+        if _BUFFER[0] == b"\1":
+            number, *arguments = struct.unpack_from("<5Q", _BUFFER, 24)
+            if number not in ON_DESCRIPTOR and number not in ON_PATH:
+                return ""
+            point, self._after[thread] = name_call(
+                thread, number, arguments, process.code.read, self._directory
+            )
+        if point:
+            self.seen[point] = ""
+        return point
+
+
+def _read_event(thread: int) -> int:
+    LIBC.ptrace(GETEVENTMSG, thread, 0, _AT)
+    return struct.unpack_from("<Q", _BUFFER)[0]
+
+
+def read_status(thread: int, field: str) -> str:
+    """Returns a field of the kernel's description of a thread. Returns "" if the thread has exited."""
+    with contextlib.suppress(OSError), open(f"/proc/{thread}/status", errors="replace") as file:
+        return next((line.split()[1] for line in file if line.startswith(f"{field}:")), "")
+    return ""

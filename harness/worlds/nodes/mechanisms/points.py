@@ -1,0 +1,182 @@
+"""Injects faults at points into real nodes. A program on each node (agents/points) traces the database meanwhile."""
+
+import asyncio
+import contextlib
+import shlex
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.harness.common.draws import Draws
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.world import Support, Unsupported
+from sunder.harness.worlds.nodes.agent import Agent
+from sunder.harness.worlds.nodes.mechanism import Mechanism
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.nemeses.fault import Evidence
+from sunder.nemeses.point import Catalog, CrashAtPoint, PointFault, describe_place
+
+MECHANISM = "ptrace holds one thread at a breakpoint or at a system call"
+REMEDY = "Faults at points need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `point` from the faults."
+
+TRY_TRACING = """\
+import ctypes, os, platform, signal
+child = os.fork() or signal.pause()
+is_traced = ctypes.CDLL(None).ptrace(0x4206, child, None, None) == 0
+os.kill(child, 9)
+is_recent = [int(each) for each in platform.release().replace("-", ".").split(".")[:2]] >= [5, 3]
+print("works" if is_traced and is_recent and platform.machine() == "x86_64" else "fails")
+"""
+
+ROUND_S = 0.3
+"""How long to learn before each fault."""
+ROUNDS_MIN = 3
+"""The first fault learns for this many rounds, so that rare points differ from frequent ones."""
+START_S = 3.0
+"""The maximum time to learn the points of a recovery."""
+ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
+"""How many points are armed in each part of the wait. If none of them is reached, the next part adds more."""
+POLL_S = 0.03
+
+
+class Points(Mechanism):
+    families = ("point",)
+    capabilities = ("SYS_PTRACE",)
+    probe = f"python3 -I -S -c {shlex.quote(TRY_TRACING)}"
+
+    def __post_init__(self) -> None:
+        self._agents = {name: Agent(node, "points") for name, node in self.nodes.items()}
+        self._running, self._starting = Catalog(), Catalog()
+        self._number = 0
+
+    @staticmethod
+    def supports(printed: str) -> dict[str, Support]:
+        works = printed.split() == ["works"]
+        return {"point": Support("point", MECHANISM) if works else Support("point", remedy=REMEDY)}
+
+    async def set_up(self) -> None:
+        await super().set_up()
+        if self.supported["point"].mechanism:
+            await concurrently(agent.ensure_running() for agent in self._agents.values())
+
+    async def strike(self, fault: PointFault, crash: Callable[[], Awaitable[Evidence]]) -> Evidence:
+        """Waits until a thread reaches a point, and holds it. If the fault ends the process, then calls `crash`.
+
+        The fault is verified if the kernel shows the thread as stopped at the end of the hold, and if a process that
+        should end was alive until then, and is dead afterwards.
+        """
+        if problem := fault.problem():
+            raise Unsupported(problem)
+        node, began_ns = self.nodes[fault.nodes[0]], self.now_ns()
+        before: dict[str, object] = {node.name: await node.state()}
+        if before[node.name] != "running":
+            problem = f"{node.name} was {before[node.name]}, so it reached no point"
+            return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": problem})
+        self._number += 1
+        try:
+            return msgspec.structs.replace(await self._strike(fault, node, crash), before=before)
+        except NodeProblem as problem:
+            if await node.state() != "dead":
+                raise
+            # The node has crashed by itself, and has taken its shell with it. The checker `crashes` judges that.
+            return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
+        finally:
+            with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
+                await self._ask(node, "leave")
+
+    async def _strike(
+        self, fault: PointFault, node: RunningNode, crash: Callable[[], Awaitable[Evidence]]
+    ) -> Evidence:
+        is_starting = isinstance(fault, CrashAtPoint) and fault.starting
+        catalog = self._starting if is_starting else self._running
+        if is_starting and not (fault.point or catalog.seen):
+            await self._learn_start(node)
+        armed_ns = self.now_ns()
+        await self._attach(node, restarts=is_starting)
+        if not (is_starting or fault.point):
+            await self._learn(node)
+            armed_ns = self.now_ns()
+        points = [fault.point] if fault.point else catalog.choose(Draws(self.seed()), self._number)
+        seen = await self._await_point(node, fault, points, catalog)
+        injected_ns = self.now_ns() - (seen["ago_ns"] if seen["held_ns"] else 0)
+        after: dict[str, object] = {"armed": next(iter(points), ""), "armed_ns": armed_ns}
+        if not seen["held_ns"]:
+            after["problem"] = _explain_miss(node.name, fault, seen, len(points))
+            return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
+        catalog.struck[seen["reached"]] += 1
+        after |= {"point": seen["reached"], "held_ns": seen["held_ns"], "known_points": len(catalog.seen)}
+        if not isinstance(fault, CrashAtPoint):
+            return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
+        crashed = await crash()
+        after[node.name] = await node.state()
+        after |= {UNCONFIRMED: crashed.after[UNCONFIRMED]} if UNCONFIRMED in crashed.after else {}
+        # A power loss at a point counts even if everything was synced there.
+        was_alive = "dead" not in str(crashed.before[node.name])
+        verified, mechanism = was_alive and after[node.name] == "dead", f"{MECHANISM}; {crashed.mechanism}"
+        return Evidence(verified, mechanism, injected_ns, self.now_ns(), {}, after, crashed.fired)
+
+    async def _attach(self, node: RunningNode, *, restarts: bool) -> None:
+        if restarts:
+            await node.kill()
+            await node.launch()
+        await self._agents[node.name].ensure_running()
+        await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
+
+    async def _learn(self, node: RunningNode) -> None:
+        for _ in range(max(1, ROUNDS_MIN - self._running.rounds)):
+            await self._ask(node, "learn")
+            await asyncio.sleep(ROUND_S)
+            self._running.add_round((await self._ask(node, "look"))["seen"])
+
+    async def _learn_start(self, node: RunningNode) -> None:
+        """Restarts a node, and learns the points that it passes until it serves clients."""
+        await self._attach(node, restarts=True)
+        await self._ask(node, "learn")
+        await node.answers(START_S)
+        self._starting.add_round((await self._ask(node, "leave"))["seen"])
+
+    async def _await_point(
+        self, node: RunningNode, fault: PointFault, points: Sequence[str], catalog: Catalog
+    ) -> dict[str, Any]:
+        """Arms more and more points, until a hold has ended or the wait is over. Returns the agent's last answer."""
+        # A recovery passes most points only once, so its points are armed together.
+        counts = ARMED_COUNTS[2:3] if catalog is self._starting else ARMED_COUNTS
+        hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtPoint)}
+        passed: dict[str, str] = {}
+        seen: dict[str, Any] = {}
+
+        async def ask(do: str, **details: object) -> None:
+            seen.update(await self._ask(node, do, **details))
+            passed.update(seen["seen"])
+
+        for count in counts if points else ():
+            deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
+            await ask("arm", points=points[:count], **hold)
+            while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
+                await asyncio.sleep(POLL_S)
+                await ask("look")
+            if seen["reached"] or not seen["traced"]:
+                break
+        if not seen.get("held_ns"):
+            await ask("leave")
+        if not fault.point:  # functions that did not run while learning still had their breakpoints
+            catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
+        return seen
+
+    async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
+        return await self._agents[node.name].ask(do=do, **details)
+
+
+def _explain_miss(node: str, fault: PointFault, seen: dict[str, Any], known: int) -> str:
+    wait = f"within {fault.wait_ns / 1e9:g} s"
+    if seen["reached"]:
+        return f"the hold {describe_place(seen['reached'])} ended early"
+    if fault.point:
+        return f"{node} did not reach the point `{fault.point}` {wait}: correct its name, or increase `wait`"
+    if known:
+        return f"{node} reached none of the armed points {wait}"
+    return f"{node} showed no points: it has no symbols, changed no file and wrote no log line"

@@ -1,0 +1,152 @@
+"""Faults at a point inside the database's program: a function, a file operation or a log line.
+
+One thread is held at the point, while the others go on. Then the node is killed, loses power, or goes on too. The
+points are known only when the program runs, so the plan leaves them open, and `Catalog` chooses them during the run.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Mapping
+
+from sunder.nemeses.base import OfNodes, family
+from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.process import Restart
+
+HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
+"""The range of random holds. A short hold lets no other thread get ahead. After a long one, the others wait too."""
+
+HOLD_NS_MAX = 5_000_000_000
+WAIT_NS_MAX = 60_000_000_000
+
+
+class AtPoint(OfNodes, frozen=True):
+    """A fault that begins when a thread of one node reaches a point."""
+
+    family, heal = "point", Restart
+
+    point: str = ""
+    """The name of the point, in which `*` stands for any text. If it is empty, sunder learns points and chooses some."""
+    hold_ns: int = 30_000_000
+    wait_ns: int = 3_000_000_000
+    """The maximum time to wait until a thread reaches the point."""
+
+    def problem(self) -> str:
+        if len(self.nodes) != 1:
+            return "a point is inside one process: name one node"
+        if not 0 <= self.hold_ns <= HOLD_NS_MAX:
+            return "hold must be between 0s and 5s"
+        return "" if 0 < self.wait_ns <= WAIT_NS_MAX else "wait must be longer than 0s, and at most 60s"
+
+
+class HoldAtPoint(AtPoint, frozen=True, tag="hold-at-point"):
+    """Holds one thread at a point, and then lets it go on. This widens races between threads."""
+
+    effect = "held"
+
+
+class CrashAtPoint(AtPoint, frozen=True):
+    """A fault at a point that ends the process."""
+
+    starting: bool = False
+    """Whether the point is in the node's recovery. Then the node is first killed and started again."""
+
+
+class KillAtPoint(CrashAtPoint, frozen=True, tag="kill-at-point"):
+    """Holds one thread at a point, and then kills the process with SIGKILL."""
+
+    effect = "killed"
+
+
+class PowerLossAtPoint(CrashAtPoint, frozen=True, tag="power-loss-at-point"):
+    """Holds one thread at a point, and then cuts the node's power. Some or all of its unsynced data may be lost."""
+
+    effect = "power lost"
+
+
+PointFault = HoldAtPoint | KillAtPoint | PowerLossAtPoint
+
+
+@family("processes", color="kill")
+def point(nodes: tuple[str, ...], draw: Draw, number: int) -> HoldAtPoint | KillAtPoint:
+    """Holds a thread at a function, a file operation or a log line for 3 to 300 ms. Then usually kills its node."""
+    hit = shuffle_items(nodes, draw, "point-node", number)[:1]
+    hold_ms = HOLD_MS_MIN * (HOLD_MS_MAX / HOLD_MS_MIN) ** _draw_share(draw, "point-hold", number)
+    hold_ns, end = round(hold_ms) * 1_000_000, draw("point-end", number) % 8
+    if end < 2:
+        return HoldAtPoint(hit, hold_ns=hold_ns)
+    return KillAtPoint(hit, hold_ns=hold_ns, starting=end == 2)
+
+
+def add_power_loss(fault: KillAtPoint, draw: Draw, number: int) -> KillAtPoint | PowerLossAtPoint:
+    """In half of the cases, cuts the power instead of killing. Use this if the database must survive power losses."""
+    if draw("point-power", number) % 2:
+        return fault
+    return PowerLossAtPoint(fault.nodes, fault.point, fault.hold_ns, fault.wait_ns, fault.starting)
+
+
+def _draw_share(draw: Draw, *identity: object) -> float:
+    """Returns a random number that is greater than 0 and less than 1."""
+    return ((draw(*identity) >> 12) + 0.5) / (1 << 52)
+
+
+KINDS = {"function": 3, "file": 3, "log": 1}
+"""How often each kind of point is chosen. Programs have far more functions than other points."""
+
+LIBRARY_WEIGHT = 0.05
+"""The weight of a function in a library, if a function of the database itself has the weight 1."""
+
+
+def kind_of(name: str) -> str:
+    """Returns the kind of a point.
+
+    >>> kind_of("wal.Log.sync"), kind_of("before sync wal/#.wal"), kind_of("log lost leader")
+    ('function', 'file', 'log')
+    """
+    first, space, _ = name.partition(" ")
+    return "function" if not space else "log" if first == "log" else "file"
+
+
+def describe_place(name: str) -> str:
+    """Says where a thread is, as a part of a sentence.
+
+    >>> describe_place("wal.Log.sync"), describe_place("after rename snap"), describe_place("log lost leader")
+    ('in `wal.Log.sync`', 'after `rename snap`', 'at the log line `lost leader`')
+    """
+    first, _, rest = name.partition(" ")
+    places = {"function": f"in `{name}`", "file": f"{first} `{rest}`", "log": f"at the log line `{rest}`"}
+    return places[kind_of(name)]
+
+
+class Catalog:
+    """The points that a program has passed, and how often."""
+
+    def __init__(self) -> None:
+        self.rounds = 0
+        self.seen: Counter[str] = Counter()
+        """For each point, the number of rounds in which a thread has passed it."""
+        self.struck: Counter[str] = Counter()
+        self._owners: dict[str, str] = {}
+
+    def add_round(self, seen: Mapping[str, str]) -> None:
+        """Adds the points of a short time. `seen` maps each point to the publisher of its code, or to ""."""
+        self.rounds += 1
+        self.seen.update(seen.keys())
+        self._owners |= seen
+
+    def choose(self, draw: Draw, number: int) -> list[str]:
+        """Returns all points in the order in which to arm them. The points of one random kind come first.
+
+        In half of the cases, all points are equally likely to come early. Otherwise, rare points are more likely. Points
+        that have been struck are less likely, and so are libraries: code of others than the most frequent publisher.
+        """
+        kinds = sorted({*map(kind_of, self.seen)})
+        kinds.sort(key=lambda kind: -math.log(_draw_share(draw, "point-kind", number, kind)) / KINDS[kind])
+        prefers_rare = draw("point-rare", number) % 2
+        own = {"", *(each for each, _ in Counter(filter(None, self._owners.values())).most_common(1))}
+
+        def rank(name: str) -> tuple[int, float]:
+            weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.struck[name])
+            weight /= self.seen[name] ** 2 if prefers_rare else 1
+            return kinds.index(kind_of(name)), -math.log(_draw_share(draw, "point", number, name)) / weight
+
+        return sorted(self.seen, key=rank)
