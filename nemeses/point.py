@@ -117,6 +117,18 @@ def describe_place(name: str) -> str:
     return places[kind_of(name)]
 
 
+def describe_strike(fault: PointFault) -> str:
+    """Says what happens at the point of a fault.
+
+    >>> describe_strike(KillAtPoint(("n1",), "wal.sync", 12_000_000))
+    'killed in `wal.sync`, after 12 ms'
+    """
+    place, hold = describe_place(fault.point), f"{fault.hold_ns / 1e6:g} ms"
+    if isinstance(fault, HoldAtPoint):
+        return f"{fault.effect} {place}, for {hold}"
+    return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
+
+
 class Catalog:
     """The points that a program has passed, and how often."""
 

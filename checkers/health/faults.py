@@ -41,6 +41,9 @@ UNCONFIRMED = "unconfirmed"
 PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
+STRIKE = "strike"
+"""The entry in the evidence of a fault at a point that says in words where the thread was held, and how long."""
+
 WHOLE_DISK = ("power-loss", "power-loss-at-point", "wipe", "rollback")
 """The faults that must reach all data of a node."""
 
@@ -102,6 +105,8 @@ class Faults:
             why = idle.get(op.index)
             if why is None and _packets(history, position) != 0:
                 seen["verified"] += 1
+                if describe_point(op):
+                    seen.setdefault("points", []).append(str(seen_after(op).get("point")))
                 continue
             if why not in (UNCHANGED, UNSEEN):
                 seen.setdefault("error", why or NO_PACKETS)
@@ -155,7 +160,9 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         more = and_more(len(missed) - 1)
         return mark_unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
     stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
-    return mark_met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}")
+    points = [*dict.fromkeys(seen.get("points", ()))]
+    where = f", at `{points[0]}`{and_more(len(points) - 1)}" if points else ""
+    return mark_met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}")
 
 
 def _flaws(history: History, family: str) -> Iterator[str]:
@@ -269,6 +276,12 @@ def family_of(fault: Operation) -> str:
 def name_of(fault: Operation) -> str:
     """Returns the name of a fault. If a user has defined the fault, this is the name that the user chose."""
     return family_of(fault) if fault.f == "custom" else fault.f
+
+
+def describe_point(fault: Operation) -> str:
+    """Returns an addition to the name of a fault, such as " (killed in `wal.sync`, after 12 ms)". Most faults have none."""
+    said = seen_after(fault).get(STRIKE) if family_of(fault) == "point" else None
+    return f" ({said})" if isinstance(said, str) else ""
 
 
 def description(fault: Operation) -> dict[str, Any]:

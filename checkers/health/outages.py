@@ -16,7 +16,13 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.health.faults import description, faults_without_effect, find_strike, name_of
+from sunder.checkers.health.faults import (
+    describe_point,
+    description,
+    faults_without_effect,
+    find_strike,
+    name_of,
+)
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
 
@@ -59,7 +65,7 @@ class Fault(msgspec.Struct, frozen=True):
         if isinstance(nodes, dict):  # the error of each node's clock
             nodes = [name for name, error in cast("dict[str, Any]", nodes).items() if error]
         names = map(str, cast("list[Any]", nodes)) if isinstance(nodes, list) else ()
-        return f"{' '.join((name_of(self.op), *names))} at {self.at_ns / 1e9:.1f} s"
+        return f"{' '.join((name_of(self.op), *names))} at {self.at_ns / 1e9:.1f} s{describe_point(self.op)}"
 
 
 class Cost(msgspec.Struct, frozen=True, kw_only=True):

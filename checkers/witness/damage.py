@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import description, name_of
+from sunder.checkers.health.faults import describe_point, description, name_of
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
@@ -183,6 +183,7 @@ def _with_cause(history: History, anomaly: Anomaly, node: str | None) -> Anomaly
     if fault is not None:
         said.append(
             f"{relation} `{name_of(fault)} {' '.join(_hit(fault))}` at {fault.invoke.time / 1e9:.1f} s"
+            + describe_point(fault)
         )
     anomaly = replace(anomaly, message="; ".join([anomaly.message, *said]))
     if fault is None or len(anomaly.witness) >= OPERATIONS_MAX or len(anomaly.why) != len(anomaly.witness):

@@ -25,6 +25,9 @@ OTHERS = (
     "custom",
     "end-custom",
     "damage",
+    "hold-at-point",
+    "kill-at-point",
+    "power-loss-at-point",
 )
 """Faults that the simulated world does not inject itself. They have tests in tests/harness/."""
 
@@ -95,7 +98,7 @@ def page() -> str:
             f"|---|---|{'---|' * len(TESTED)}---|",
             *rows,
             "",
-            "A schedule can also contain `quiesce`, faults on clients, and your own faults. They have their own tests.",
+            "A schedule can also contain `quiesce`, faults on clients, faults at points, and your own faults. They have their own tests.",
             "",
         ]
     )

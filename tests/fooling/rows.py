@@ -66,6 +66,7 @@ KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
 LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
+AT_POINT = "at: 3.5s, fault: {}-at-point, nodes: n1, point: {}, hold: 0.6s, wait: 1.5s, for: 1s"
 LONGER = "--time 9s"
 """Leaves time for several looks at a fault that has ended early, even on a busy machine."""
 DATA = "linearizability|lost_writes"
@@ -150,6 +151,16 @@ VARIANTS = {
     ),
     "client-remembers": Variant(
         "unknown", "formation", needs={"level": ("linearizable",), "backup": ("no",)}, client="Remembers"
+    ),
+    # Faults at points
+    "aborts-after-a-slow-write": Variant(
+        "invalid", "node:n1", (ARM_ALL, AT_POINT.format("hold", "before sync log"))
+    ),
+    "acknowledges-before-it-writes": Variant(
+        "invalid", DATA, (AT_POINT.format("kill", "before write log"),), is_nightly=True
+    ),
+    "point-is-never-reached": Variant(
+        "unknown", "fault:point", (AT_POINT.format("kill", "before sync snapshot"),), is_nightly=True
     ),
 }
 

@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 PRIMARY, ME, FOLDER, DEFECT = sys.argv[1:]
@@ -20,6 +21,8 @@ PORT = 8000
 LOG, STARTED = Path(FOLDER, "log"), Path(FOLDER, "started")
 RESTARTED = STARTED.exists()
 LINE_BYTES_MAX = 1 << 26
+
+LOSING = ("loses-last-writes", "acknowledges-before-it-writes")
 
 ALARMS = {
     "data-race": "==================\nWARNING: DATA RACE\nWrite at 0x00c000012345 by goroutine 7:\n"
@@ -43,6 +46,7 @@ class Node:
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
         self.is_cut_off, self.read = False, set()
+        self.writer = ThreadPoolExecutor(1)
         self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
     def apply(self, entry: list) -> None:
@@ -82,7 +86,14 @@ class Node:
         if DEFECT == "writes-outside-its-data":
             print(entries, file=self.outside, flush=True)
             Path(FOLDER, "statistics").write_text(str(len(self.entries)))
+        began = time.monotonic()
         os.fsync(self.file.fileno())
+        if (
+            DEFECT == "aborts-after-a-slow-write"
+            and time.monotonic() > began + 0.5
+            and Path("/tmp/armed").exists()
+        ):
+            os.abort()
 
     async def answer(self, what: str, *rest):
         if RESTARTED and what in ("get", "own", "put") and DEFECT == "returns-as-zombie":
@@ -121,9 +132,12 @@ class Node:
                     return "refused"
                 if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 6:
                     return "refused"
-                if RESTARTED and DEFECT == "loses-last-writes" and rest[0] in self.values.keys() - self.read:
+                if RESTARTED and DEFECT in LOSING and rest[0] in self.values.keys() - self.read:
                     return "refused"  # a write must not hide the loss
-                self.write([[*rest]])
+                if DEFECT == "acknowledges-before-it-writes":
+                    self.writer.submit(self.write, [[*rest]])
+                else:
+                    self.write([[*rest]])
                 self.apply([*rest])
             case "changes":
                 generation, length = rest

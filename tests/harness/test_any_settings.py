@@ -22,12 +22,14 @@ from sunder.nemeses.fault import FAMILIES
 
 NIGHT_SECONDS = 3_600.0
 
+SIMULATED = [family for family in FAMILIES if family != "point"]
+
 
 def drawn(number: int) -> dict[str, Any]:
     """Returns random settings, which may not make sense together."""
     r = Random(number)
     n = r.choice([1, 2, 3, 3, 3, 4, 5])
-    families = r.sample(FAMILIES, r.choice([0, 1, 1, 2, 2, 3, 4]))
+    families = r.sample(SIMULATED, r.choice([0, 1, 1, 2, 2, 3, 4]))
     said: dict[str, Any] = {
         "workload": r.choice(["register", "register", "deletes", "deletes", "cart", "set", "sessions"]),
         "nodes": r.choice([k for k in (1, 2, 3, 4, 5, 5, 5, 6, 7) if k >= n]),

@@ -8,7 +8,7 @@ from sunder.harness.results.wording import cut, duration, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
-from sunder.nemeses.point import PointFault, describe_place
+from sunder.nemeses.point import PointFault, describe_strike
 
 TEXT_MAX = 160
 
@@ -59,7 +59,7 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
             return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
         case faults.HoldAtPoint() | faults.KillAtPoint() | faults.PowerLossAtPoint() if fault.point:
-            said = _describe_strike(fault)
+            said = cut(describe_strike(fault), TEXT_MAX)
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))
@@ -72,18 +72,6 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
                 dict.fromkeys(hit, fault.effect) if isinstance(fault, faults.Disruption) else {}
             )
             return effects, " ".join((name, *hit)) + _parameters(fault)
-
-
-def _describe_strike(fault: PointFault) -> str:
-    """Says what happens at a point.
-
-    >>> _describe_strike(faults.KillAtPoint(("n1",), "wal.sync", 12_000_000))
-    'killed in `wal.sync`, after 12 ms'
-    """
-    place, hold = describe_place(cut(fault.point, TEXT_MAX)), f"{fault.hold_ns / 1e6:g} ms"
-    if isinstance(fault, faults.HoldAtPoint):
-        return f"{fault.effect} {place}, for {hold}"
-    return f"{fault.effect} {place}{' while starting' * fault.starting}, after {hold}"
 
 
 def _format_signed(ns: int) -> str:

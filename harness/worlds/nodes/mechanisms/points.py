@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.checkers.health.faults import STRIKE, UNCONFIRMED
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
@@ -18,7 +18,7 @@ from sunder.harness.worlds.nodes.agent import Agent
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.nemeses.fault import Evidence
-from sunder.nemeses.point import Catalog, CrashAtPoint, PointFault, describe_place
+from sunder.nemeses.point import Catalog, CrashAtPoint, PointFault, describe_place, describe_strike
 
 MECHANISM = "ptrace holds one thread at a breakpoint or at a system call"
 REMEDY = "Faults at points need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `point` from the faults."
@@ -95,20 +95,22 @@ class Points(Mechanism):
         catalog = self._starting if is_starting else self._running
         if is_starting and not (fault.point or catalog.seen):
             await self._learn_start(node)
-        armed_ns = self.now_ns()
+        began_ns = self.now_ns()
         await self._attach(node, restarts=is_starting)
         if not (is_starting or fault.point):
             await self._learn(node)
-            armed_ns = self.now_ns()
         points = [fault.point] if fault.point else catalog.choose(Draws(self.seed()), self._number)
         seen = await self._await_point(node, fault, points, catalog)
-        injected_ns = self.now_ns() - (seen["ago_ns"] if seen["held_ns"] else 0)
+        injected_ns = self.now_ns() - (seen["ago_ns"] if seen["reached"] else 0)
+        # A replay begins at `armed_ns`. It need not learn, and need not wait for points that were not reached.
+        armed_ns = began_ns if is_starting or fault.point else max(began_ns, seen["armed_ns"])
         after: dict[str, object] = {"armed": next(iter(points), ""), "armed_ns": armed_ns}
         if not seen["held_ns"]:
             after["problem"] = _explain_miss(node.name, fault, seen, len(points))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
         catalog.struck[seen["reached"]] += 1
         after |= {"point": seen["reached"], "held_ns": seen["held_ns"], "known_points": len(catalog.seen)}
+        after[STRIKE] = describe_strike(msgspec.structs.replace(fault, point=seen["reached"]))
         if not isinstance(fault, CrashAtPoint):
             return Evidence(True, MECHANISM, injected_ns, self.now_ns(), {}, after)
         crashed = await crash()
@@ -142,7 +144,10 @@ class Points(Mechanism):
     async def _await_point(
         self, node: RunningNode, fault: PointFault, points: Sequence[str], catalog: Catalog
     ) -> dict[str, Any]:
-        """Arms more and more points, until a hold has ended or the wait is over. Returns the agent's last answer."""
+        """Arms more and more points, until a hold has ended or the wait is over.
+
+        Returns the agent's last answer, and as `armed_ns` when the reached point was armed.
+        """
         # A recovery passes most points only once, so its points are armed together.
         counts = ARMED_COUNTS[2:3] if catalog is self._starting else ARMED_COUNTS
         hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtPoint)}
@@ -153,7 +158,9 @@ class Points(Mechanism):
             seen.update(await self._ask(node, do, **details))
             passed.update(seen["seen"])
 
+        armed_ns: dict[str, int] = {}
         for count in counts if points else ():
+            armed_ns = dict.fromkeys(points[:count], self.now_ns()) | armed_ns
             deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
             await ask("arm", points=points[:count], **hold)
             while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
@@ -165,7 +172,7 @@ class Points(Mechanism):
             await ask("leave")
         if not fault.point:  # functions that did not run while learning still had their breakpoints
             catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
-        return seen
+        return seen | {"armed_ns": armed_ns.get(seen["reached"], min(armed_ns.values(), default=0))}
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
         return await self._agents[node.name].ask(do=do, **details)

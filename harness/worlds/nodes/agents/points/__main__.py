@@ -12,7 +12,7 @@ The program answers requests in FOLDER (see requests.py), until the process SHEL
     leave    removes all breakpoints, and lets all threads go on
 
 Each answer has the points that were `seen` since the last one, the point that was `reached`, and whether any thread is
-still `traced`. After the hold, it also has `held_ns`, and says how long ago the hold ended.
+still `traced`. `ago_ns` is the time since the point was reached. `held_ns` is 0 until the hold has ended.
 
 The program leaves by itself before it exits, and if the harness sends no request for LEASE_S.
 """
@@ -71,7 +71,7 @@ class Control:
             "reached": tracer.reached,
             "traced": not tracer.is_idle,
             "held_ns": self._held_ns,
-            "ago_ns": time.monotonic_ns() - tracer.reached_ns - self._held_ns,
+            "ago_ns": time.monotonic_ns() - tracer.reached_ns,
         }
 
     def step(self) -> None:

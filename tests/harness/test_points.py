@@ -1,0 +1,209 @@
+"""Faults at points: in an image without tools, in a package, in a replay, and after the harness was killed."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+from building import build_world
+from commands import ROOT, environment, printed
+from containers import node_image
+from docker_nodes import docker_engine
+from foreign_image import Client, build
+from waiting import wait_for
+
+import sunder
+from sunder.harness.common import exits
+from sunder.harness.common.draws import Draws
+from sunder.harness.config.configuration import resolve
+from sunder.harness.worlds.containers.reap import remove
+from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
+from sunder.nemeses.point import Catalog
+
+N1 = ("n1",)
+MS = 1_000_000
+
+CLIENT = """\
+import foreign_image
+
+
+class Client(foreign_image.Client):
+    def read(self, key):
+        return super().read(key) or None
+
+
+class Tiny(foreign_image.Tiny):
+    client = Client
+"""
+
+ARMS = """
+from building import build_world
+from foreign_image import Tiny
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
+from sunder.nemeses.fault import HoldAtPoint
+
+DATABASES["tiny"] = Tiny
+world = build_world(resolve({"system": "tiny", "nodes": 1, "nemesis": "point", "seed": 1}))
+
+
+async def arm():
+    await world.start()
+    print(world.provider.run_id, world.node("n1").pid, world.node("n1").address, flush=True)
+    await world.inject(HoldAtPoint(("n1",), "stored", wait_ns=60 * 10**9))
+
+
+world.run(arm())
+"""
+
+
+@pytest.fixture(scope="module")
+def images() -> None:
+    node_image()
+    with docker_engine() as client:
+        build(client)
+
+
+def plan(nemesis: str) -> str:
+    words = f"run --system etcd --nemesis {nemesis} --time 10m --nemesis-interval 2s --seed 1 --dry-run"
+    return printed(words.split()).out
+
+
+def test_a_plan_cuts_the_power_at_points_only_if_the_run_has_power_losses() -> None:
+    alone = plan("point")
+    assert all(each in alone for each in ("kill-at-point", "hold-at-point", "starting: true"))
+    assert "power-loss-at-point" not in alone
+    assert "power-loss-at-point" in plan("point,power")
+
+
+def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> None:
+    catalog = Catalog()
+    catalog.add_round({"rare": "db"})
+    for _ in range(30):
+        catalog.add_round({**{f"hot{i}": "db" for i in range(9)}, "library": "other"})
+    first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
+    assert 500 < first["rare"] < 600  # all of one half, and a tenth of the other
+    assert all(first[f"hot{i}"] > 25 > first["library"] for i in range(9))
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        ("--world sim", "the simulator runs no program"),
+        ("--system etcd --world vm", "the emulated machine has no faults at points"),
+        ("--system etcd --containers a,b,c", "sunder must start the nodes itself"),
+    ],
+)
+def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> None:
+    told = printed(["run", "--nemesis", "point", "--runs", str(tmp_path), *words.split()], exits.USAGE)
+    assert reason in told.err
+
+
+def strikes(folder: str) -> list[dict[str, Any]]:
+    events = map(json.loads, Path(folder, "history.jsonl").read_text().splitlines()[1:])
+    return [each["value"] for each in events if each.get("f") == "kill-at-point"]
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("images")
+def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
+    # The program empties its file before it writes the new value.
+    (client := tmp_path / "tiny_client.py").write_text(CLIENT)
+    fault = "[{at: 0.5s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, for: 0.5s}]"
+    own = ["--client", str(client), "--runs", str(tmp_path)]
+    words = [
+        "--nodes",
+        "1",
+        "--keys",
+        "1",
+        "--concurrency",
+        "1",
+        "--time",
+        "3s",
+        "--rate",
+        "50",
+        "--seed",
+        "1",
+    ]
+    out = printed(["run", *own, *words, "--faults", fault], exits.INVALID).out
+    said = "killed before `write value`, after 12 ms"
+    assert said in " ".join(out.split())
+    (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl")}
+    assert "killed before" in Path(folder, "report.html").read_text()
+
+    again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"], exits.INVALID).out)
+    asked, seen = strikes(again["path"])
+    assert asked["point"] == seen["after"]["point"] == "before write value"
+
+
+@pytest.mark.docker
+def test_points_of_a_go_program_are_learned_and_struck() -> None:
+    world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "point,power", "seed": 1}))
+    assert isinstance(world, NodesWorld)
+
+    async def scene() -> None:
+        await world.start()
+        held = await world.inject(HoldAtPoint(N1, hold_ns=20 * MS, wait_ns=20_000 * MS))
+        assert held.verified, held
+        assert await world.node("n1").state() == "running"
+
+        missed = await world.inject(KillAtPoint(N1, "no.such.Function", wait_ns=100 * MS))
+        assert not missed.verified
+        assert "did not reach the point `no.such.Function`" in str(missed.after["problem"])
+
+        killed = await world.inject(KillAtPoint(N1, "raft.*.tick*", wait_ns=20_000 * MS))
+        assert (killed.verified, killed.after["n1"]) == (True, "dead")
+        assert (await world.inject(Restart(N1))).verified
+
+        cut = await world.inject(PowerLossAtPoint(N1, "before sync *", wait_ns=20_000 * MS, starting=True))
+        assert (cut.verified, cut.after["n1"]) == (True, "dead")
+        assert cut.fired, "the write before the sync was lost"
+        assert (await world.inject(Restart(N1))).verified
+        exits = (await world.processes(recovered=False)).exits
+        assert [each.cause for each in exits] == ["sunder sent SIGKILL"] * 3
+
+    world.run(scene())
+
+
+def count_breakpoints(pid: str) -> int:
+    """Returns how many bytes of a process's code differ from its program."""
+    program, count = Path(f"/proc/{pid}/exe").read_bytes(), 0
+    with open(f"/proc/{pid}/mem", "rb", 0) as memory:
+        for span, rights, offset, *_, path in map(
+            str.split, Path(f"/proc/{pid}/maps").read_text().splitlines()
+        ):
+            if rights == "r-xp" and path == "/tiny":
+                start, end = (int(each, 16) for each in span.split("-"))
+                memory.seek(start)
+                count += sum(map(int.__ne__, memory.read(end - start), program[int(offset, 16) :]))
+    return count
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("images")
+def test_no_breakpoint_and_no_tracer_stay_after_the_harness_was_killed() -> None:
+    paths = environment(PYTHONPATH=f"{ROOT}:{ROOT / 'tests'}")
+    with subprocess.Popen(
+        [sys.executable, "-c", ARMS], env=paths, stdout=subprocess.PIPE, text=True
+    ) as harness:
+        assert harness.stdout is not None
+        run, pid, address = harness.stdout.readline().split()
+        try:
+            assert wait_for(lambda: count_breakpoints(pid), 60) == 1
+            harness.kill()
+            wait_for(lambda: "TracerPid:\t0\n" in Path(f"/proc/{pid}/status").read_text(), 60)
+            assert count_breakpoints(pid) == 0
+            client = Client()
+            client.open(sunder.Node("n1", address, Client.port))
+            assert client.ask("w7") == 7
+            client.connection.close()
+        finally:
+            harness.kill()
+            with docker_engine() as engine:
+                remove(engine, run)
