@@ -17,6 +17,7 @@ import msgspec
 from sunder.history.generator import NEMESIS_THREAD
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
+from sunder.nemeses.point import AtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp, select_scheduled_operations
 
 Event = TimedOp | TimedFault
@@ -27,9 +28,9 @@ Matched = dict[int, list[tuple[Event, Operation]]]
 def order_schedule(schedule: Schedule, history: History) -> Schedule:
     """Makes the events of a schedule wait for one another, so that they keep their order from `history`.
 
-    A fault waits for all events that had completed before it began, and later events wait for the fault. A client
-    operation also waits for earlier operations on the same key. If `history` does not belong to this schedule,
-    nothing changes.
+    A fault waits for all events that had completed before it began. Later events wait for the fault, unless it is a
+    fault at a point. A client operation also waits for earlier operations on the same key. If `history` does not belong
+    to this schedule, nothing changes.
     """
     matching = match_schedule(schedule, history)
     if matching is None:
@@ -98,6 +99,8 @@ def _predecessors(matching: Matched) -> Iterator[tuple[Event, list[int]]]:
     for o, event, thread in sorted(events, key=lambda each: each[0].index):
         while completions and completions[0][0] < (o.invoke.time, o.index):
             _, earlier, before, other = completions.popleft()
+            if isinstance(before, TimedFault) and isinstance(before.fault, AtPoint):
+                continue  # a node reaches most points only while clients go on
             completed[other].append((before.time, before.order))
             completed[other, earlier.key].append((before.time, before.order))
         orders: list[int] = []

@@ -25,7 +25,7 @@ from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, tag_of, takes_nodes, undo
-from sunder.nemeses.point import AtPoint
+from sunder.nemeses.point import WAIT_NS_MAX, AtPoint
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
@@ -131,7 +131,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         try:
             faults = [
                 TimedFault(
-                    *_pin_point(o, msgspec.convert(op.value, Action)),
+                    op.time,
+                    _pin_point(o, msgspec.convert(op.value, Action)),
                     op.index,
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
@@ -161,24 +162,24 @@ class _Struck(msgspec.Struct):
 
     point: str = ""
     armed: str = ""
-    armed_ns: int = 0
 
 
 class _PointEvidence(msgspec.Struct):
     after: _Struck
 
 
-def _pin_point(o: Operation, fault: Action) -> tuple[int, Action]:
-    """Returns the time and the fault for a replay. A fault at a point gets the point that it has struck.
+def _pin_point(o: Operation, fault: Action) -> Action:
+    """Gives a fault at a point the point that it has struck, and enough time to reach it. Leaves other faults as they are.
 
-    A replay learns no points, so it begins when the original had learned them. If the original reached no point, the
-    replay waits for the first one that was armed.
+    If the fault has reached no point, it gets the first one that was armed, so that a replay chooses no new one.
     """
     if not isinstance(fault, AtPoint) or o.complete is None or o.type != "ok":
-        return o.invoke.time, fault
+        return fault
     seen = msgspec.convert(o.complete.value, _PointEvidence).after
-    pinned = msgspec.structs.replace(fault, point=seen.point or seen.armed or fault.point)
-    return max(o.invoke.time, min(seen.armed_ns, o.complete.time)), pinned
+    if seen.point and not fault.point:  # the original first had to learn, and a replay begins to wait at once
+        wait_ns = min(fault.wait_ns + o.complete.time - o.invoke.time, WAIT_NS_MAX)
+        fault = msgspec.structs.replace(fault, wait_ns=wait_ns)
+    return msgspec.structs.replace(fault, point=seen.point or seen.armed or fault.point)
 
 
 def select_scheduled_operations(history: History) -> Iterator[Operation]:

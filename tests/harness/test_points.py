@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -11,7 +12,7 @@ from typing import Any
 
 import pytest
 from building import build_world
-from commands import ROOT, environment, printed
+from commands import ROOT, environment, printed, python
 from containers import node_image
 from docker_nodes import docker_engine
 from foreign_image import Client, build
@@ -32,10 +33,18 @@ MS = 1_000_000
 CLIENT = """\
 import foreign_image
 
+OTHERS = {}  # the program has only one register, and sunder needs more keys for its own checks
+
 
 class Client(foreign_image.Client):
     def read(self, key):
-        return super().read(key) or None
+        value = super().read(key) or None
+        return value if key == "k0" else OTHERS.get(key)
+
+    def write(self, key, value):
+        if key == "k0":
+            super().write(key, value)
+        OTHERS[key] = value
 
 
 class Tiny(foreign_image.Tiny):
@@ -60,6 +69,67 @@ async def arm():
 
 
 world.run(arm())
+"""
+
+BUSY = r"""
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+void first(void) {}
+void second(void) {}
+void notice(int number) {}
+void *brief(void *unused) { second(); return 0; }
+void *work(void *unused) { for (;;) { first(); second(); raise(SIGUSR1); usleep(50); } }
+
+/* Keeps starting threads and processes, and exits if a child does not end well. */
+int main(void) {
+    pthread_t thread;
+    int status;
+    signal(SIGUSR1, notice);
+    for (int i = 0; i < 4; i++) pthread_create(&thread, 0, work, 0);
+    puts("ready");
+    fflush(stdout);
+    for (int turn = 0;; turn++) {
+        pthread_create(&thread, 0, brief, 0);
+        pthread_join(thread, 0);
+        if (!fork()) {
+            first();
+            if (turn % 2) execl("/bin/true", "true", NULL);
+            _exit(0);
+        }
+        if (wait(&status) < 0 || status) return 3;
+    }
+}
+"""
+
+TRACES = """
+import signal, subprocess, sys, time
+from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+from sunder.harness.worlds.nodes.agents.points.tracer import read_status
+
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
+try:
+    program.stdout.readline()
+    control, seen = Control(), set()
+    for turn in range(int(sys.argv[1])):
+        control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
+        control.answer({"do": "learn"})
+        if turn % 2:
+            control.answer({"do": "arm", "points": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
+            while not (answer := control.answer({"do": "look"}))["held_ns"]:
+                assert answer["traced"], turn
+                seen |= answer["seen"].keys()
+                control.step()
+        assert not control.answer({"do": "leave"})["traced"], turn
+    time.sleep(0.1)
+    print(read_status(program.pid, "State") in ("R", "S", "D"), read_status(program.pid, "TracerPid"), "first" in seen)
+finally:
+    program.kill()
 """
 
 
@@ -105,6 +175,16 @@ def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> 
     assert reason in told.err
 
 
+def test_a_program_with_threads_children_and_signals_survives_many_holds(tmp_path: Path) -> None:
+    if (compiler := shutil.which("cc")) is None:
+        pytest.skip("no C compiler here: apt-get install gcc")
+    subprocess.run(
+        [compiler, "-pthread", "-x", "c", "-", "-o", tmp_path / "busy"], input=BUSY.encode(), check=True
+    )
+    ended = python("-c", TRACES, "200", at=tmp_path)
+    assert ended.stdout == "True 0 True\n", ended.stderr
+
+
 def strikes(folder: str) -> list[dict[str, Any]]:
     events = map(json.loads, Path(folder, "history.jsonl").read_text().splitlines()[1:])
     return [each["value"] for each in events if each.get("f") == "kill-at-point"]
@@ -115,29 +195,17 @@ def strikes(folder: str) -> list[dict[str, Any]]:
 def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
     # The program empties its file before it writes the new value.
     (client := tmp_path / "tiny_client.py").write_text(CLIENT)
-    fault = "[{at: 0.5s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, for: 0.5s}]"
+    fault = "[{at: 0.5s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, wait: 9s}]"
     own = ["--client", str(client), "--runs", str(tmp_path)]
-    words = [
-        "--nodes",
-        "1",
-        "--keys",
-        "1",
-        "--concurrency",
-        "1",
-        "--time",
-        "3s",
-        "--rate",
-        "50",
-        "--seed",
-        "1",
-    ]
-    out = printed(["run", *own, *words, "--faults", fault], exits.INVALID).out
+    words = "--nodes 1 --keys 1 --concurrency 1 --time 4s --rate 50 --seed 1"
+    out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
     said = "killed before `write value`, after 12 ms"
-    assert said in " ".join(out.split())
+    assert said in " ".join(out.partition("\ntested")[0].split())
     (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl")}
     assert "killed before" in Path(folder, "report.html").read_text()
 
-    again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"], exits.INVALID).out)
+    again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"]).out)
+    assert again["verdict"] == "invalid"
     asked, seen = strikes(again["path"])
     assert asked["point"] == seen["after"]["point"] == "before write value"
 

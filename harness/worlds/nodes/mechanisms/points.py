@@ -95,16 +95,13 @@ class Points(Mechanism):
         catalog = self._starting if is_starting else self._running
         if is_starting and not (fault.point or catalog.seen):
             await self._learn_start(node)
-        began_ns = self.now_ns()
         await self._attach(node, restarts=is_starting)
         if not (is_starting or fault.point):
             await self._learn(node)
         points = [fault.point] if fault.point else catalog.choose(Draws(self.seed()), self._number)
         seen = await self._await_point(node, fault, points, catalog)
         injected_ns = self.now_ns() - (seen["ago_ns"] if seen["reached"] else 0)
-        # A replay begins at `armed_ns`. It need not learn, and need not wait for points that were not reached.
-        armed_ns = began_ns if is_starting or fault.point else max(began_ns, seen["armed_ns"])
-        after: dict[str, object] = {"armed": next(iter(points), ""), "armed_ns": armed_ns}
+        after: dict[str, object] = {"armed": next(iter(points), "")}
         if not seen["held_ns"]:
             after["problem"] = _explain_miss(node.name, fault, seen, len(points))
             return Evidence(False, MECHANISM, injected_ns, self.now_ns(), {}, after)
@@ -144,10 +141,7 @@ class Points(Mechanism):
     async def _await_point(
         self, node: RunningNode, fault: PointFault, points: Sequence[str], catalog: Catalog
     ) -> dict[str, Any]:
-        """Arms more and more points, until a hold has ended or the wait is over.
-
-        Returns the agent's last answer, and as `armed_ns` when the reached point was armed.
-        """
+        """Arms more and more points, until a hold has ended or the wait is over. Returns the agent's last answer."""
         # A recovery passes most points only once, so its points are armed together.
         counts = ARMED_COUNTS[2:3] if catalog is self._starting else ARMED_COUNTS
         hold = {"hold_ns": fault.hold_ns, "freeze": isinstance(fault, CrashAtPoint)}
@@ -158,9 +152,7 @@ class Points(Mechanism):
             seen.update(await self._ask(node, do, **details))
             passed.update(seen["seen"])
 
-        armed_ns: dict[str, int] = {}
         for count in counts if points else ():
-            armed_ns = dict.fromkeys(points[:count], self.now_ns()) | armed_ns
             deadline = time.monotonic() + fault.wait_ns / 1e9 / len(counts)
             await ask("arm", points=points[:count], **hold)
             while seen["traced"] and not seen["held_ns"] and (seen["reached"] or time.monotonic() < deadline):
@@ -172,7 +164,7 @@ class Points(Mechanism):
             await ask("leave")
         if not fault.point:  # functions that did not run while learning still had their breakpoints
             catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
-        return seen | {"armed_ns": armed_ns.get(seen["reached"], min(armed_ns.values(), default=0))}
+        return seen
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
         return await self._agents[node.name].ask(do=do, **details)
