@@ -49,7 +49,8 @@ def windows(history: History, node: str) -> list[Window]:
     for expected in guarantee_of(history, "crashes", CrashGuarantee).expected:
         for fault in disruptions(history):
             hit = nodes_hit(fault, history.header.nodes)
-            is_crash = fault.f in CRASH_AT_POINT and evidence(fault).get("verified") is True
+            has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
+            is_crash = fault.f in CRASH_AT_POINT and has_killed
             families = (family_of(fault), CRASH_AT_POINT[fault.f] if is_crash else None)
             if expected.fault not in families or not (node in hit or expected.any_node):
                 continue

@@ -79,10 +79,9 @@ class Points(Mechanism):
         self._number += 1
         try:
             return msgspec.structs.replace(await self._strike(fault, node, crash), before=before)
-        except NodeProblem as problem:
-            if await node.state() != "dead":
-                raise
-            # The node has crashed by itself, and has taken its shell with it. The checker `crashes` judges that.
+        except (
+            NodeProblem
+        ) as problem:  # the node may have crashed by itself, which the checker `crashes` judges
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
         finally:
             with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends

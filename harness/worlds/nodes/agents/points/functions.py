@@ -42,8 +42,11 @@ def _read_elf(image: mmap.mmap) -> dict[int, Function]:
     _, _, _, start, offset, length, _ = sections[".text"]
     go = next((each for name, each in sections.items() if name.endswith(".gopclntab")), None)
     symbols = sections.get(".symtab") or sections.get(".dynsym")
-    # With C code in a Go program, Go's table does not begin at the section, and only a relocation says where it does.
-    named = [*_list_go_functions(image, go[4], start, is_pure=".plt.got" not in sections)] if go else []
+    named = [*_list_go_functions(image, go[4], start)] if go else []
+    # Some tables do not say where the code begins. A wrong guess would put breakpoints into the middle of instructions.
+    # Go fills the gap before a function with breakpoints, which shows whether the addresses are right.
+    if sum(image[address - start + offset - 1] == BREAKPOINT for address, _, _ in named) < len(named) / 2:
+        named = []
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
         for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
@@ -68,9 +71,7 @@ def _list_symbols(image: mmap.mmap, offset: int, size: int, names: int) -> Itera
             yield address, _read_text(image, names + name)
 
 
-def _list_go_functions(
-    image: mmap.mmap, table: int, text: int, *, is_pure: bool
-) -> Iterator[tuple[int, str, str]]:
+def _list_go_functions(image: mmap.mmap, table: int, text: int) -> Iterator[tuple[int, str, str]]:
     """Yields the address, the name and the owner of each function. `text` is the address of the program's code."""
     release = GO_TABLES.get(image[table : table + 6])
     if release is None:
@@ -80,8 +81,6 @@ def _list_go_functions(
         base, layout = 0, struct.Struct("<QQ")
     else:
         count, _, base, names, _, _, _, entries = struct.unpack_from("<8Q", image, table + 8)
-        if not (base or is_pure):
-            return
         base, layout = base or text, struct.Struct("<II")
     first = table + entries
     for address, details in layout.iter_unpack(image[first : first + count * layout.size]):
@@ -157,15 +156,17 @@ class Code:
     def _write(self, changes: dict[int, int]) -> None:
         """Changes single bytes. This is safe while threads run, because each byte begins an instruction."""
         with contextlib.suppress(OSError, IndexError):  # the process has exited
-            if len(changes) <= SINGLE_WRITES_MAX:
-                for at, byte in changes.items():
-                    os.pwrite(self._memory, bytes([byte]), at)
-                return
-            first = min(changes)
-            code = bytearray(os.pread(self._memory, max(changes) + 1 - first, first))
+            if len(changes) > SINGLE_WRITES_MAX:
+                first = min(changes)
+                code = bytearray(os.pread(self._memory, max(changes) + 1 - first, first))
+                changes = {at: byte for at, byte in changes.items() if code[at - first] != byte}
+                if len(changes) > SINGLE_WRITES_MAX:
+                    for at, byte in changes.items():
+                        code[at - first] = byte
+                    os.pwrite(self._memory, code, first)
+                    return
             for at, byte in changes.items():
-                code[at - first] = byte
-            os.pwrite(self._memory, code, first)
+                os.pwrite(self._memory, bytes([byte]), at)
 
     def close(self) -> None:
         os.close(self._memory)

@@ -118,9 +118,9 @@ class Tracer:
 
     def arm(self, patterns: list[str]) -> None:
         """Holds the first thread that reaches one of these points. In a pattern, `*` stands for any text."""
-        self._is_armed = re.compile(
-            "|".join(re.escape(each).replace(r"\*", ".*") for each in patterns)
-        ).fullmatch
+        names = {*patterns}
+        loose = re.compile("|".join(re.escape(each).replace(r"\*", ".*") for each in patterns if "*" in each))
+        self._is_armed = lambda point: point in names or loose.fullmatch(point)
         calls = [each for each in patterns if each.startswith((BEFORE, AFTER, LOG, "*"))]
         self._watch(self._is_armed, follows_calls=bool(calls))
 
