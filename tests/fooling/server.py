@@ -45,7 +45,7 @@ class Node:
         self.generation, self.entries, self.values = 0, [], {}
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
-        self.is_cut_off, self.read = False, set()
+        self.is_cut_off, self.read, self.has_lost = False, set(), False
         self.writer = ThreadPoolExecutor(1)
         self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
@@ -73,8 +73,8 @@ class Node:
             entries = [[key, value if len(str(value)) < 1000 else "", old] for key, value, old in entries]
         self.replace(entries)
 
-    def replace(self, entries: list) -> None:
-        self.load(time.monotonic_ns(), entries)
+    def replace(self, entries: list, generation: int = 0) -> None:
+        self.load(generation or time.monotonic_ns(), entries)
         self.file = LOG.with_name("new").open("w")
         self.write(entries)
         LOG.with_name("new").replace(LOG)
@@ -132,7 +132,8 @@ class Node:
                     return "refused"
                 if RESTARTED and DEFECT == "stalls-writes" and time.monotonic() < self.began + 6:
                     return "refused"
-                if RESTARTED and DEFECT in LOSING and rest[0] in self.values.keys() - self.read:
+                has_lost = (RESTARTED and DEFECT in LOSING) or self.has_lost
+                if has_lost and rest[0] in self.values.keys() - self.read:
                     return "refused"  # a write must not hide the loss
                 if DEFECT == "acknowledges-before-it-writes":
                     self.writer.submit(self.write, [[*rest]])
@@ -142,6 +143,12 @@ class Node:
             case "changes":
                 generation, length = rest
                 return self.generation, self.entries[length if generation == self.generation else 0 :]
+            case "compact" if DEFECT == "maintenance-aborts":
+                os.abort()
+            case "compact":
+                loses = self.has_lost = DEFECT == "maintenance-loses-writes"
+                self.read.clear()
+                self.replace(self.entries[:-30] if loses else self.entries, self.generation + loses)
             case "restore":
                 self.replace(rest[0])
         return None
