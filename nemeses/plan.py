@@ -211,7 +211,7 @@ class _Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self._watchful and name in CRASHES:
+        if self._watchful and name in (*CRASHES, "point"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._faults(name, hold_ns, interval_ns)
         if not faults:

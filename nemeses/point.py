@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.draw import Draw, log_uniform, shuffle_items
 from sunder.nemeses.process import Restart
 
 HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
@@ -70,8 +70,8 @@ PointFault = HoldAtPoint | KillAtPoint | PowerLossAtPoint
 def point(nodes: tuple[str, ...], draw: Draw, number: int) -> HoldAtPoint | KillAtPoint:
     """Holds a thread at a function, a file operation or a log line for 3 to 300 ms. Then usually kills its node."""
     hit = shuffle_items(nodes, draw, "point-node", number)[:1]
-    hold_ms = HOLD_MS_MIN * (HOLD_MS_MAX / HOLD_MS_MIN) ** _draw_share(draw, "point-hold", number)
-    hold_ns, end = round(hold_ms) * 1_000_000, draw("point-end", number) % 8
+    hold_ns = log_uniform(HOLD_MS_MIN, HOLD_MS_MAX, draw, "point-hold", number) * 1_000_000
+    end = draw("point-end", number) % 8
     if end < 2:
         return HoldAtPoint(hit, hold_ns=hold_ns)
     return KillAtPoint(hit, hold_ns=hold_ns, starting=end == 2)

@@ -10,8 +10,9 @@ from sunder.harness.worlds.containers.engine import DockerProblem, engine
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.vm.machine import INSTALL, QEMU
 from sunder.harness.worlds.vm.saved import CACHE, ENGINE
-from sunder.harness.worlds.vm.world import NO_POINTS
 from sunder.nemeses.fault import FAMILIES
+
+NO_POINTS = "the emulated machine has no faults at points: use --world docker"
 
 
 def emulator_problem() -> str:

@@ -16,8 +16,6 @@ from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.harness.worlds.vm.recordings import find_recordings
 
-NO_POINTS = "the emulated machine has no faults at points: use --world docker"
-
 
 @dataclass(frozen=True, kw_only=True)
 class Emulator(ContainerWorld):
@@ -32,6 +30,8 @@ class Emulator(ContainerWorld):
         if isinstance(test.database, Simulated):
             yield f"{test.database.name} repeats exactly in the simulator, which is much faster: use --world sim"
         if "point" in test.families:
+            from sunder.harness.worlds.vm.doctor import NO_POINTS
+
             yield NO_POINTS
         yield from super().problems(test)
 
