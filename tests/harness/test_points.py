@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -23,6 +24,8 @@ from sunder.harness.common import exits
 from sunder.harness.common.draws import Draws
 from sunder.harness.config.configuration import resolve
 from sunder.harness.worlds.containers.reap import remove
+from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call
+from sunder.harness.worlds.nodes.agents.points.functions import read_functions
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
 from sunder.nemeses.point import Catalog
@@ -183,6 +186,24 @@ def test_a_program_with_threads_children_and_signals_survives_many_holds(tmp_pat
     )
     ended = python("-c", TRACES, "200", at=tmp_path)
     assert ended.stdout == "True 0 True\n", ended.stderr
+
+
+def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewhere(tmp_path: Path) -> None:
+    def name(path: Path, directory: Path) -> tuple[str, str]:
+        with path.open("w") as file:
+            arguments = (file.fileno(), 0, 30)
+            return name_call(
+                os.getpid(), WRITE, arguments, lambda *_: b"12:00:01 n2 is now leader", str(directory)
+            )
+
+    assert name(tmp_path / "000017.log", tmp_path) == ("before write #.log", "after write #.log")
+    assert name(tmp_path / "server.log", tmp_path / "data") == ("", "log is now leader")
+
+
+def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> None:
+    (tmp_path / "script").write_text("#!/bin/sh\nexec database\n")
+    (tmp_path / "packed").write_bytes(Path("/bin/sh").read_bytes()[:4096])
+    assert read_functions(str(tmp_path / "script")) == read_functions(str(tmp_path / "packed")) == {}
 
 
 def strikes(folder: str) -> list[dict[str, Any]]:

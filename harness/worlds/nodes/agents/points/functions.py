@@ -50,7 +50,8 @@ def _read_elf(image: mmap.mmap) -> dict[int, Function]:
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
         for address, symbol in _list_symbols(image, symbols[4], symbols[5], headers[symbols[6]][4]):
-            named.append((address, *(shorten_go_name(symbol) if is_go else (demangle(symbol), ""))))
+            name, owner = shorten_go_name(symbol) if is_go else (demangle(symbol), "")
+            named.append((address, name, owner))
     found = (
         (address - start + offset, name, owner)
         for address, name, owner in named
