@@ -28,6 +28,7 @@ from sunder.nemeses.fault import (
     Stop,
     undo,
 )
+from sunder.nemeses.point import KillAtPoint, add_power_loss
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import LEADER, nodes_in, primaries_of, resolve_targets
 
@@ -210,7 +211,7 @@ class _Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self._watchful and name in CRASHES:
+        if self._watchful and name in (*CRASHES, "point"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._faults(name, hold_ns, interval_ns)
         if not faults:
@@ -264,6 +265,8 @@ class _Strikes:
             choose = FAMILY[name].choose
             assert choose is not None, name
             disruption = choose(nodes, draw, number)
+        if isinstance(disruption, KillAtPoint) and "power" in self._weights:
+            disruption = add_power_loss(disruption, draw, number)
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
             disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))

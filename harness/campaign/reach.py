@@ -7,9 +7,9 @@ from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.judging.result import Result
 from sunder.history.op import MAINTENANCE
 
-FAULT, OPERATION, SETTING = "fault", "maintenance", "setting"
+FAULT, OPERATION, POINT, SETTING = "fault", "maintenance", "point", "setting"
 
-KINDS = {FAULT: "Faults", OPERATION: "Maintenance", SETTING: "Settings", "": "Situations"}
+KINDS = {FAULT: "Faults", OPERATION: "Maintenance", POINT: "Points", SETTING: "Settings", "": "Situations"}
 """The word before the colon in the name of a situation, with the title of its group."""
 
 REQUIRED = (FAULT, OPERATION)
@@ -20,7 +20,7 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
     """Returns the situations that a job with the settings `asked` can be in, and whether this run was in each.
 
     These are the rare situations of the simulator, the `sometimes` of the client and of the database, the maintenance
-    operations, and everything among which the seed has chosen the settings `drawn`.
+    operations, the points at which faults struck, and everything among which the seed has chosen the settings `drawn`.
     """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
     found = {
@@ -36,6 +36,9 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
         attempts = group_attempts(result.history)
         for name in DATABASES[drawn.system].list_maintenance():
             found[f"{OPERATION}: {name}"] = any(each.has_worked for each in attempts.get(name, ()))
+    for verdict in result.checks:
+        struck = verdict.evidence.get("families", {}).get(POINT, {}) if verdict.checker == "faults" else {}
+        found |= {f"{POINT}: {name}": True for name in struck.get("points", ())}
     options = options_of_system(drawn.system) or {}
     for name, values in list_choices(asked).items():
         used = getattr(drawn, name) if name in SIZES else dict(drawn.options).get(name, options[name].default)

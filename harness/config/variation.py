@@ -19,6 +19,7 @@ from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.session import find_support
 from sunder.history.op import MAINTENANCE
+from sunder.nemeses import POINT
 from sunder.nemeses.draw import shuffle_items
 from sunder.nemeses.fault import FAMILY
 from sunder.nemeses.plan import CRASHES
@@ -81,7 +82,7 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
     if not order:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
     if draw("crash") % 2:  # recovery has more code, and more bugs, than any other reaction to a fault
-        order = [*[name for name in order if name in CRASHES][:1], *order]
+        order = [*[name for name in order if name in (*CRASHES, POINT.name)][:1], *order]
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
     for name in order:

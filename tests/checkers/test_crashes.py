@@ -88,6 +88,19 @@ def test_an_expected_exit_needs_its_fault_its_time_and_its_text(
         assert ("expected under disk-full" in verdict.not_judged) is is_expected
 
 
+@pytest.mark.parametrize(
+    ("fault", "has_struck", "is_expected"),
+    [("kill-at-point", True, True), ("kill-at-point", False, False), ("hold-at-point", True, False)],
+)
+def test_an_exit_that_is_expected_after_a_kill_is_expected_at_a_point_only_after_a_kill(
+    fault: str, has_struck: bool, is_expected: bool
+) -> None:
+    terms = {"expected": [{"fault": "kill", "log": "cannot register"}]}
+    faults: list[Fault] = [(2, fault, "point", {"verified": has_struck}), *RESTARTS]
+    crashes, _ = verdicts(run([ended(10.5)], [logged(10.5, "panic: cannot register")], faults, terms))
+    assert crashes.valid is (Valid.VALID if is_expected else Valid.INVALID)
+
+
 ROT: list[Fault] = [(2, "rot", "rot", {}), (4, "mend-disk", "disk-full", {})]
 
 

@@ -12,6 +12,8 @@ from sunder.harness.worlds.vm.machine import INSTALL, QEMU
 from sunder.harness.worlds.vm.saved import CACHE, ENGINE
 from sunder.nemeses.fault import FAMILIES
 
+NO_POINTS = "the emulated machine has no faults at points: use --world docker"
+
 
 def emulator_problem() -> str:
     """Returns the reason why tests cannot run in the emulated machine, or "" if they can."""
@@ -27,7 +29,8 @@ def examine_emulator() -> Diagnosis:
     if remedy := next((check.advice for check in checks if check.advice), ""):
         return Diagnosis(diagnosis.without(remedy), checks)
     how = "the same mechanism as in containers, with the emulated machine's own kernel"
-    return Diagnosis({family: Support(family, how) for family in FAMILIES}, checks)
+    supports = {family: Support(family, how) for family in FAMILIES}
+    return Diagnosis(supports | {"point": Support("point", remedy=NO_POINTS)}, checks)
 
 
 def _checks() -> list[Check]:

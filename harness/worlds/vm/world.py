@@ -29,6 +29,10 @@ class Emulator(ContainerWorld):
     def problems(self, test: Test) -> Iterator[str]:
         if isinstance(test.database, Simulated):
             yield f"{test.database.name} repeats exactly in the simulator, which is much faster: use --world sim"
+        if "point" in test.families:
+            from sunder.harness.worlds.vm.doctor import NO_POINTS
+
+            yield NO_POINTS
         yield from super().problems(test)
 
     def record(

@@ -1,0 +1,298 @@
+"""Faults at points: in an image without tools, in a package, in a replay, and after the harness was killed."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+from building import build_world
+from commands import ROOT, environment, printed, python
+from containers import node_image
+from docker_nodes import docker_engine
+from foreign_image import Client, build
+from waiting import wait_for
+
+import sunder
+from sunder.harness.common import exits
+from sunder.harness.common.draws import Draws
+from sunder.harness.config.configuration import resolve
+from sunder.harness.worlds.containers.reap import remove
+from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call
+from sunder.harness.worlds.nodes.agents.points.functions import read_functions
+from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
+from sunder.nemeses.point import Catalog
+
+N1 = ("n1",)
+MS = 1_000_000
+
+CLIENT = """\
+import foreign_image
+
+OTHERS = {}  # the program has only one register, and sunder needs more keys for its own checks
+
+
+class Client(foreign_image.Client):
+    def read(self, key):
+        value = super().read(key) or None
+        return value if key == "k0" else OTHERS.get(key)
+
+    def write(self, key, value):
+        if key == "k0":
+            super().write(key, value)
+        OTHERS[key] = value
+
+
+class Tiny(foreign_image.Tiny):
+    client = Client
+"""
+
+ARMS = """
+from building import build_world
+from foreign_image import Tiny
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
+from sunder.nemeses.fault import HoldAtPoint
+
+DATABASES["tiny"] = Tiny
+world = build_world(resolve({"system": "tiny", "nodes": 1, "nemesis": "point", "seed": 1}))
+
+
+async def arm():
+    await world.start()
+    print(world.provider.run_id, world.node("n1").pid, world.node("n1").address, flush=True)
+    await world.inject(HoldAtPoint(("n1",), "stored", wait_ns=60 * 10**9))
+
+
+world.run(arm())
+"""
+
+BUSY = r"""
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+void first(void) {}
+void second(void) {}
+void notice(int number) {}
+void *brief(void *unused) { second(); return 0; }
+void *work(void *unused) { for (;;) { first(); second(); raise(SIGUSR1); usleep(50); } }
+
+/* Keeps starting threads and processes, and exits if a child does not end well. */
+int main(void) {
+    pthread_t thread;
+    int status;
+    signal(SIGUSR1, notice);
+    for (int i = 0; i < 4; i++) pthread_create(&thread, 0, work, 0);
+    puts("ready");
+    fflush(stdout);
+    for (int turn = 0;; turn++) {
+        pthread_create(&thread, 0, brief, 0);
+        pthread_join(thread, 0);
+        if (!fork()) {
+            first();
+            if (turn % 2) execl("/bin/true", "true", NULL);
+            _exit(0);
+        }
+        if (wait(&status) < 0 || status) return 3;
+    }
+}
+"""
+
+TRACES = """
+import signal, subprocess, sys, time
+from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+from sunder.harness.worlds.nodes.agents.points.tracer import read_status
+
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
+try:
+    program.stdout.readline()
+    control, seen = Control(), set()
+    for turn in range(int(sys.argv[1])):
+        control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
+        control.answer({"do": "learn"})
+        if turn % 2:
+            control.answer({"do": "arm", "points": ["second"], "hold_ns": 100_000, "freeze": turn % 4 == 1})
+            while not (answer := control.answer({"do": "look"}))["held_ns"]:
+                assert answer["traced"], turn
+                seen |= answer["seen"].keys()
+                control.step()
+        assert not control.answer({"do": "leave"})["traced"], turn
+    time.sleep(0.1)
+    print(read_status(program.pid, "State") in ("R", "S", "D"), read_status(program.pid, "TracerPid"), "first" in seen)
+finally:
+    program.kill()
+"""
+
+
+@pytest.fixture(scope="module")
+def images() -> None:
+    node_image()
+    with docker_engine() as client:
+        build(client)
+
+
+def plan(nemesis: str) -> str:
+    words = f"run --system etcd --nemesis {nemesis} --time 10m --nemesis-interval 2s --seed 1 --dry-run"
+    return printed(words.split()).out
+
+
+def test_a_plan_cuts_the_power_at_points_only_if_the_run_has_power_losses() -> None:
+    alone = plan("point")
+    assert all(each in alone for each in ("kill-at-point", "hold-at-point", "starting: true"))
+    assert "power-loss-at-point" not in alone
+    assert "power-loss-at-point" in plan("point,power")
+
+
+def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> None:
+    catalog = Catalog()
+    catalog.add_round({"rare": "db"})
+    for _ in range(30):
+        catalog.add_round({**{f"hot{i}": "db" for i in range(9)}, "library": "other"})
+    first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
+    assert 500 < first["rare"] < 600  # all of one half, and a tenth of the other
+    assert all(first[f"hot{i}"] > 25 > first["library"] for i in range(9))
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        ("--world sim", "the simulator runs no program"),
+        ("--system etcd --world vm", "the emulated machine has no faults at points"),
+        ("--system etcd --containers a,b,c", "sunder must start the nodes itself"),
+    ],
+)
+def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> None:
+    told = printed(["run", "--nemesis", "point", "--runs", str(tmp_path), *words.split()], exits.USAGE)
+    assert reason in told.err
+
+
+def test_a_program_with_threads_children_and_signals_survives_many_holds(tmp_path: Path) -> None:
+    if (compiler := shutil.which("cc")) is None:
+        pytest.skip("no C compiler here: apt-get install gcc")
+    subprocess.run(
+        [compiler, "-pthread", "-x", "c", "-", "-o", tmp_path / "busy"], input=BUSY.encode(), check=True
+    )
+    ended = python("-c", TRACES, "200", at=tmp_path)
+    assert ended.stdout == "True 0 True\n", ended.stderr
+
+
+def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewhere(tmp_path: Path) -> None:
+    def name(path: Path, directory: Path) -> tuple[str, str]:
+        with path.open("w") as file:
+            arguments = (file.fileno(), 0, 30)
+            return name_call(
+                os.getpid(), WRITE, arguments, lambda *_: b"12:00:01 n2 is now leader", str(directory)
+            )
+
+    assert name(tmp_path / "000017.log", tmp_path) == ("before write #.log", "after write #.log")
+    assert name(tmp_path / "server.log", tmp_path / "data") == ("", "log is now leader")
+
+
+def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> None:
+    (tmp_path / "script").write_text("#!/bin/sh\nexec database\n")
+    (tmp_path / "packed").write_bytes(Path("/bin/sh").read_bytes()[:4096])
+    assert read_functions(str(tmp_path / "script")) == read_functions(str(tmp_path / "packed")) == {}
+
+
+def strikes(folder: str) -> list[dict[str, Any]]:
+    events = map(json.loads, Path(folder, "history.jsonl").read_text().splitlines()[1:])
+    return [each["value"] for each in events if each.get("f") == "kill-at-point"]
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("images")
+def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
+    # The program empties its file before it writes the new value.
+    (client := tmp_path / "tiny_client.py").write_text(CLIENT)
+    fault = "[{at: 0.5s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, wait: 9s}]"
+    own = ["--client", str(client), "--runs", str(tmp_path)]
+    words = "--nodes 1 --keys 1 --concurrency 1 --time 4s --rate 50 --seed 1"
+    out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
+    said = "killed before `write value`, after 12 ms"
+    assert said in " ".join(out.partition("\ntested")[0].split())
+    (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl")}
+    assert "killed before" in Path(folder, "report.html").read_text()
+
+    again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"]).out)
+    assert again["verdict"] == "invalid"
+    asked, seen = strikes(again["path"])
+    assert asked["point"] == seen["after"]["point"] == "before write value"
+
+
+@pytest.mark.docker
+def test_points_of_a_go_program_are_learned_and_struck() -> None:
+    world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "point,power", "seed": 1}))
+    assert isinstance(world, NodesWorld)
+
+    async def scene() -> None:
+        await world.start()
+        held = await world.inject(HoldAtPoint(N1, hold_ns=20 * MS, wait_ns=20_000 * MS))
+        assert held.verified, held
+        assert await world.node("n1").state() == "running"
+
+        missed = await world.inject(KillAtPoint(N1, "no.such.Function", wait_ns=100 * MS))
+        assert not missed.verified
+        assert "did not reach the point `no.such.Function`" in str(missed.after["problem"])
+
+        killed = await world.inject(KillAtPoint(N1, "raft.*.tick*", wait_ns=20_000 * MS))
+        assert (killed.verified, killed.after["n1"]) == (True, "dead")
+        assert (await world.inject(Restart(N1))).verified
+
+        cut = await world.inject(PowerLossAtPoint(N1, "before sync *", wait_ns=20_000 * MS, starting=True))
+        assert (cut.verified, cut.after["n1"]) == (True, "dead")
+        assert cut.fired, "the write before the sync was lost"
+        assert (await world.inject(Restart(N1))).verified
+        exits = (await world.processes(recovered=False)).exits
+        assert [each.cause for each in exits] == ["sunder sent SIGKILL"] * 3
+
+    world.run(scene())
+
+
+def count_breakpoints(pid: str) -> int:
+    """Returns how many bytes of a process's code differ from its program."""
+    program, count = Path(f"/proc/{pid}/exe").read_bytes(), 0
+    with open(f"/proc/{pid}/mem", "rb", 0) as memory:
+        for span, rights, offset, *_, path in map(
+            str.split, Path(f"/proc/{pid}/maps").read_text().splitlines()
+        ):
+            if rights == "r-xp" and path == "/tiny":
+                start, end = (int(each, 16) for each in span.split("-"))
+                memory.seek(start)
+                count += sum(map(int.__ne__, memory.read(end - start), program[int(offset, 16) :]))
+    return count
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("images")
+def test_no_breakpoint_and_no_tracer_stay_after_the_harness_was_killed() -> None:
+    paths = environment(PYTHONPATH=f"{ROOT}:{ROOT / 'tests'}")
+    with subprocess.Popen(
+        [sys.executable, "-c", ARMS], env=paths, stdout=subprocess.PIPE, text=True
+    ) as harness:
+        assert harness.stdout is not None
+        run, pid, address = harness.stdout.readline().split()
+        try:
+            assert wait_for(lambda: count_breakpoints(pid), 60) == 1
+            harness.kill()
+            wait_for(lambda: "TracerPid:\t0\n" in Path(f"/proc/{pid}/status").read_text(), 60)
+            assert count_breakpoints(pid) == 0
+            client = Client()
+            client.open(sunder.Node("n1", address, Client.port))
+            assert client.ask("w7") == 7
+            client.connection.close()
+        finally:
+            harness.kill()
+            with docker_engine() as engine:
+                remove(engine, run)
