@@ -10,7 +10,7 @@ import yaml
 from containers import node_image
 
 import sunder
-from sunder.harness.core.cluster import custom_faults as faults
+from sunder.harness.core.fault import CUSTOM_FAULTS, add_fault
 from sunder.nemeses.fault import FAMILY
 
 pytestmark = pytest.mark.docker
@@ -120,9 +120,9 @@ def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node_image()
-    monkeypatch.setitem(faults.CUSTOM_FAULTS, "bounce", Bounce)
+    monkeypatch.setitem(CUSTOM_FAULTS, "bounce", Bounce)
     monkeypatch.setitem(FAMILY, "bounce", FAMILY["kill"])  # only so that both entries are removed afterwards
-    faults.add(Bounce, "test")
+    add_fault(Bounce, "test")
     schedule = [
         {"at": "1s", "fault": "kill", "nodes": "n2", "for": "500ms"},
         {"at": "3s", "fault": "pause", "nodes": "n5", "for": "2s"},

@@ -8,7 +8,6 @@ from containers import node_image
 from docker_nodes import docker_engine
 
 from sunder import Docker
-from sunder.harness.cli.commands import doctor as doctors
 from sunder.harness.common.processes import unique_id
 from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
@@ -69,7 +68,7 @@ def test_the_doctor_removes_its_container() -> None:
             return {each["Id"] for each in client.api.containers(all=True, filters=marked)}
 
     before = mine()
-    found = doctors.examine("docker", None)
+    found = Docker().diagnose()
     assert mine() == before
     works = {family for family, support in found.supports.items() if support.mechanism}
     assert works >= {"partition", "kill", "pause", "membership"}

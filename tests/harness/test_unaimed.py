@@ -247,7 +247,7 @@ def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> N
 
 @pytest.mark.slow
 def test_a_night_is_not_green_before_it_has_reached_every_fault(file: Path, tmp_path: Path) -> None:
-    settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 8s, rate: 30}"
+    settings = "{system: tiny, nemesis: all, vary: segment, nodes: 1, time: 30s, rate: 30}"
     (tmp_path / "short.yaml").write_text(f"defaults: {settings}\nseeds: 1\n")
     ended = python("-m", "sunder", "campaign", "short.yaml", "--plugin", file, at=tmp_path)
     assert (ended.returncode, "never reached: fault" in ended.stdout) == (2, True), (
