@@ -435,12 +435,12 @@ def test_no_attribute_removes_an_obligation_without_a_waiver() -> None:
 def test_the_time_limit_is_never_a_definite_failure() -> None:
     class Slow(Dictionary):
         definite = (OSError,)  # TimeoutError is one of them
-        timeout_seconds = 0.01
+        timeout_seconds = 0.5  # it also limits `open`, which may be slow on a busy machine
 
         async def write(self, key: str, value: int) -> None:
             await asyncio.sleep(60)
 
-    with pytest.raises(Indefinite, match=r"no answer in 0\.01 s"):
+    with pytest.raises(Indefinite, match=r"no answer in 0\.5 s"):
         asyncio.run(DriverConnection(Slow, here).put("k", 1))
 
 
