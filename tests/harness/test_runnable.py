@@ -94,7 +94,8 @@ def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
         ops=tuple(TimedOp(0, 0, o.f, o.key, o.invoke.value, o.invoke.meta) for o in history.operations),
         faults=tuple(TimedFault(e.time, e.fault) for seed in range(5) for e in faults_of(settings, seed)),
     )  # fmt: skip
-    assert {o.f for o in schedule.ops} | {workload.final_f} == set(workload.operations)
+    with_streams = {"delete"} if name == "watch" else set()  # only clients with streams get these
+    assert {o.f for o in schedule.ops} | {workload.final_f} == set(workload.operations) - with_streams
     assert len(schedule.faults) > 20
     check_schedule("the schedule", schedule, build_test(settings))
 
