@@ -84,7 +84,7 @@ def test_scripts_of_the_page_cannot_use_the_network(red: Path, page: Page) -> No
     tried = page.evaluate(
         """async () => {
             const refused = [];
-            const all = new Guarantee((done) => addEventListener("securitypolicyviolation", (e) => {
+            const all = new Promise((done) => addEventListener("securitypolicyviolation", (e) => {
                 if (refused.push(e.effectiveDirective) === 4) done();
             }));
             await fetch("http://127.0.0.1:9/").catch(() => 0);
@@ -92,7 +92,7 @@ def test_scripts_of_the_page_cannot_use_the_network(red: Path, page: Page) -> No
             const script = document.createElement("script");
             script.textContent = "document.title = 'ran'";
             document.body.append(script);
-            await Guarantee.race([all, new Guarantee((done) => setTimeout(done, 10000))]);
+            await Promise.race([all, new Promise((done) => setTimeout(done, 10000))]);
             return [refused.sort(), document.title];
         }"""
     )
@@ -266,12 +266,12 @@ def test_a_printed_page_has_charts_and_no_buttons(red: Path, page: Page) -> None
 
 def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page: Page) -> None:
     drawn(page, red)
-    page.evaluate("void (navigator.clipboard.writeText = () => Guarantee.reject(new Error('refused')))")
+    page.evaluate("void (navigator.clipboard.writeText = () => Promise.reject(new Error('refused')))")
     page.get_by_role("button", name="Copy the command", exact=True).click()
     page.get_by_text("Selected").wait_for()
     assert page.evaluate("getSelection().toString()") == COMMAND
     page.evaluate(
-        "void (navigator.clipboard.writeText = (text) => { window.copied = text; return Guarantee.resolve(); })"
+        "void (navigator.clipboard.writeText = (text) => { window.copied = text; return Promise.resolve(); })"
     )
     page.get_by_text("What to do next").click()
     page.get_by_role("button", name="Copy the command: Play it again").click()

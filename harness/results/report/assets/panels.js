@@ -81,7 +81,7 @@ function tally(run, [a, b], { from, to }, columns, cells = columns, cellOf = (i,
 
 const isRead = (run, i) => run.words.f[run.f[i]] === "get" || run.words.f[run.f[i]] === "read";
 
-function describeOperation(run, i) {
+function labelOperation(run, i) {
   const f = run.words.f[run.f[i]], key = run.words.key[run.key[i]], [asked, answer] = run.texts[i] ?? [];
   const parts = [f];
   if (key !== null) parts.push(key);
@@ -93,7 +93,7 @@ function describeOperation(run, i) {
 function describeOperation(run, i) {
   const error = run.words.error[run.error[i]];
   const where = run.words.node[run.node[i]];
-  return `${describeOperation(run, i)}\n${TYPE_NAMES[run.type[i]]}${error ? `: ${error}` : ""}\n`
+  return `${labelOperation(run, i)}\n${TYPE_NAMES[run.type[i]]}${error ? `: ${error}` : ""}\n`
     + `client ${run.process(i)}${where ? ` via ${where}` : ""}, at ${seconds(run.start[i], 1)} s, ${run.type[i] === OPEN ? "never completed" : `took ${lasting(run.took[i])}`}`;
 }
 
@@ -438,7 +438,7 @@ function operationsPanel(run) {
         if (run.depth[i] || run.end[i] < pen.from || run.hidden[i]) continue;
         const [x, y, width, height] = panel.box(pen, i, high), row = panel.rowOf[run.lane[i]];
         if (width <= 56 && x >= pen.left) {
-          const words = describeOperation(run, i), from = x + Math.max(width, 2) + 7;
+          const words = labelOperation(run, i), from = x + Math.max(width, 2) + 7;
           if (from + pen.g.measureText(words).width < next[row] - 6) {
             pen.text(words, from, y + height / 2 + 0.5, { size: 10, mono: true, color: pen.theme.soft });
           }
@@ -495,7 +495,7 @@ function operationsPanel(run) {
       if (width > 56 && height >= 9) {
         const inside = run.type[i] === OK && !isRead(run, i);
         g.font = `10px ${theme.mono}`;
-        const words = fitted(g, describeOperation(run, i), width - 6);
+        const words = fitted(g, labelOperation(run, i), width - 6);
         pen.text(words, x + 4, y + height / 2 + 0.5, { size: 10, mono: true, color: inside ? theme.surface : theme.ink, halo: run.type[i] >= INFO ? theme.surface : null });
       }
     },
