@@ -38,7 +38,7 @@ BUILD = """
 import sys
 from sunder.harness.worlds.containers import image
 image.IMAGE = "sunder-test-killed"
-print(image.build(base=sys.argv[1], progress=lambda line: print(line, flush=True)))
+print(image.build_node_image(base=sys.argv[1], progress=lambda line: print(line, flush=True)))
 """
 BUILT = "sunder-test-killed"
 
