@@ -140,6 +140,27 @@ def test_new_programs_get_the_same_clock(victim: Victim) -> None:
 
 
 @intel_only
+def test_a_program_gets_its_clock_although_its_process_was_just_starting_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with subprocess.Popen(
+        [sys.executable, "-S", "-c", TELLS], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as child:
+        assert child.stdout
+        child.stdout.readline()
+        clocks, span = agent.Clocks(), agent.span
+        request = {**msgspec.structs.asdict(TRUE), "root": child.pid}
+        # After an `exec` between two steps of the agent, the address that it has just read is no longer mapped.
+        with monkeypatch.context() as patch:
+            size = span(child.pid)[1] - span(child.pid)[0]
+            patch.setattr(agent, "span", lambda pid: (4096, 4096 + size) if pid == child.pid else span(pid))
+            assert child.pid in clocks.answer(request)["unreachable"]
+        seen = clocks.answer(request)
+        clocks.restore()
+    assert (seen["processes"], seen["unreachable"]) == ([child.pid], {})
+
+
+@intel_only
 def test_the_clock_of_an_ended_process_needs_no_change() -> None:
     # The program has ended, but remains as a zombie until `Popen` reaps it.
     with subprocess.Popen(["true"]) as ended:

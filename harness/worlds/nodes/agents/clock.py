@@ -116,12 +116,20 @@ class Process:
         if end - self._start != len(vdso.image):
             raise Unreachable("it is a program for another architecture")
         self._memory = open(f"/proc/{pid}/mem", "r+b", 0)  # noqa: SIM115 # the file stays open
+        self._slot = 0
+        try:
+            self._take_over()
+        except BaseException:
+            self._memory.close()
+            raise
+
+    def _take_over(self) -> None:
+        pid, vdso = self.pid, self._vdso
         entry = next(iter(vdso.entries))
         # A forked process inherits the overwritten functions of its parent.
         if self._read(entry, 8) == vdso.jump(entry):
             self._slot = self._read(vdso.code + TURN, 1)[0]
             return
-        self._slot = 0
         self._write(vdso.code, CODE)
         if pid == os.getpid():
             self._redirect()
@@ -145,8 +153,15 @@ class Process:
         self._write(self._vdso.code + TURN, bytes([self._slot]))
 
     def is_another(self) -> bool:
-        """Whether the process has exited, or has started another program."""
-        return not self._read(0, 1)
+        """Whether the process has exited, has started another program, or has got the kernel's functions back."""
+        entry = next(iter(self._vdso.entries))
+        try:
+            # The open file will not do: after `vfork`, it shows the parent's memory for as long as the parent lives.
+            with open(f"/proc/{self.pid}/mem", "rb", 0) as memory:
+                memory.seek(self._start + entry)
+                return memory.read(8) != self._vdso.jump(entry)
+        except OSError:
+            return True
 
     def restore(self) -> None:
         """Restores the kernel's functions. This is safe while threads run: the replaced bytes are a single machine
@@ -224,6 +239,8 @@ class Clocks:
         self._vdso = Vdso()
         self._processes: dict[int, Process] = {}
         self._unreachable: dict[int, str] = {}
+        self._failed: dict[int, str] = {}
+        """The processes whose memory could not be written. Each scan tries again, since they may have been in `exec`."""
         self._looks: deque[tuple[int, int, int]] = deque(maxlen=LOOKS_MAX)
         self._deviation: dict[str, int] = dict.fromkeys(
             ("root", "offset_ns", "rate_ppm", "anchor_ns", "step_ns", "period_ns", "phase_ns"), 0
@@ -239,7 +256,7 @@ class Clocks:
         return {
             "looks": list(self._looks),
             "processes": [pid for pid in self._processes if pid != os.getpid()],
-            "unreachable": self._unreachable,
+            "unreachable": self._unreachable | self._failed,
         }
 
     def step(self) -> float:
@@ -284,6 +301,7 @@ class Clocks:
             if pid not in found or process.is_another():
                 self._processes.pop(pid).restore()
         self._unreachable = {pid: why for pid, why in self._unreachable.items() if pid in found}
+        self._failed = {}
         for pid in found - self._processes.keys() - self._unreachable.keys():
             try:
                 self._processes[pid] = Process(pid, self._vdso)
@@ -293,7 +311,7 @@ class Clocks:
             except (FileNotFoundError, ProcessLookupError):
                 continue  # the process has exited
             except OSError as problem:
-                self._unreachable[pid] = problem.strerror or str(problem)
+                self._failed[pid] = problem.strerror or str(problem)
 
     def _change(self, pid: int) -> None:
         try:
