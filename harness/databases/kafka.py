@@ -1,6 +1,8 @@
 """Apache Kafka, a replicated log; loses no acknowledged record if producers wait for all replicas (`acks=all`)."""
 
 import json
+import socket
+import struct
 import time
 
 from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
@@ -148,10 +150,25 @@ def number(node):
     return int(node.name[1:])
 
 
+def fetch_log_end(address, topic, timeout_seconds):
+    """Sends the request ListOffsets (version 1) by hand, because the driver sends it only to the leader."""
+    list_offsets, any_replica, latest = 2, -2, -1
+    request = struct.pack(">hhihii", list_offsets, 1, 0, 0, any_replica, 1)
+    request += struct.pack(">h", len(topic)) + topic.encode() + struct.pack(">iiq", 1, 0, latest)
+    with socket.create_connection(address, timeout_seconds) as broker, broker.makefile("rb") as answers:
+        broker.sendall(struct.pack(">i", len(request)) + request)
+        answer = answers.read(int.from_bytes(answers.read(4)))
+    error, _, offset = struct.unpack(">hqq", answer[-18:])
+    if error:
+        raise KafkaException(KafkaError(error))
+    return offset
+
+
 class Client(sunder.Client):
     acks = sunder.option("replicas that must store a record before it is acknowledged", "all", "1")
 
     def open(self, node):
+        self.node = node
         server = {"bootstrap.servers": f"{node.address}:{node.port}", "log_level": 0}
         writing = {"acks": self.acks, "delivery.timeout.ms": 4500, "linger.ms": 0}
         # Without idempotence, the producer may repeat a request that was executed, and so store the record twice.
@@ -163,6 +180,18 @@ class Client(sunder.Client):
         # Each partition has its own leader. Return the leader of the first partition.
         topic = self.producer.list_topics("partition0", self.timeout_seconds).topics["partition0"]
         return f"n{topic.partitions[0].leader}"
+
+    def digest(self):
+        """Returns where each log ends on this broker. If the broker should have no copy of a log, asks its leader."""
+        about, ends = self.producer.list_topics(timeout=self.timeout_seconds), []
+        for name in sorted(each for each in about.topics if each.startswith("partition")):
+            partition = about.topics[name].partitions[0]
+            if number(self.node) in partition.replicas:
+                address = self.node.address, self.node.port
+            else:
+                address = about.brokers[partition.leader].host, about.brokers[partition.leader].port
+            ends.append(fetch_log_end(address, name, self.timeout_seconds))
+        return sum(ends), f"logs that end at {ends}"
 
     def send(self, partition, record):
         # The workload's partitions are separate topics.

@@ -115,6 +115,12 @@ class Client(sunder.Client):
     def leader(self):
         return not self.db.execute("SELECT pg_is_in_recovery()").fetchone()[0]
 
+    def digest(self):
+        # No position: the log also grows without clients, and the primary's may end in the middle of a record.
+        return self.db.execute("SELECT md5(string_agg(k || '=' || v, ';' ORDER BY k)) FROM lists").fetchone()[
+            0
+        ]
+
     def txn(self, steps):
         with self.db.transaction():
             return [[f, key, getattr(self, f)(key, value)] for f, key, value in steps]
