@@ -42,6 +42,16 @@ _NUMBER = re.compile(r"(?<![a-zA-Z])(?=[a-fA-F]*\d)[0-9a-fA-F]{4,}(?![g-zG-Z])|\
 _MESSAGE = re.compile(r'\b(?:msg|message)"?[:=] ?"([^"]+)')
 
 
+def may_name_call(pattern: str) -> bool:
+    """Whether a pattern can match a point at a system call.
+
+    >>> [may_name_call(each) for each in ("log lost leader", "before*", "*sync", "log.Open", "wal.*")]
+    [True, True, True, False, False]
+    """
+    start, star, _ = pattern.partition("*")
+    return any(start.startswith(word) or (star and word.startswith(start)) for word in (BEFORE, AFTER, LOG))
+
+
 def name_call(
     thread: int, number: int, arguments: Sequence[int], read: Callable[[int, int], bytes], directory: str
 ) -> tuple[str, str]:

@@ -3,19 +3,21 @@
 A function gets a breakpoint, which is removed at its first hit. System calls stop a thread twice, so they are followed
 only while they are needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
 and then lets a thread go only when no trap is on its way to it. Forked children inherit breakpoints, so they are
-followed too. The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
+followed too, and `attach` waits for the births that began before it. The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
 """
 
 import contextlib
 import ctypes
+import glob
 import os
 import re
 import signal
 import struct
 import time
 from collections.abc import Callable, Iterable
+from fnmatch import fnmatchcase
 
-from .calls import AFTER, BEFORE, LOG, ON_DESCRIPTOR, ON_PATH, name_call
+from .calls import ON_DESCRIPTOR, ON_PATH, may_name_call, name_call
 from .functions import Code, Function, read_functions
 
 PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
@@ -35,6 +37,9 @@ RIP = 128
 AT_CALL = signal.SIGTRAP | 0x80
 FROM_KERNEL = 0x80
 ALL_THREADS = 0x40000000
+
+ATTACH_S = 3.0
+"""The maximum time to wait until all threads have stopped once. A thread that waits for a slow disk cannot stop."""
 
 _WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
 """Matches the programs around a database, which have no points."""
@@ -79,6 +84,8 @@ class Tracer:
         self._threads: dict[int, Process | None] = {}
         self._processes: dict[int, Process] = {}
         self._gone: set[int] = set()
+        self._stopped: set[int] = set()
+        """The threads that have stopped at least once."""
         self._after: dict[int, str] = {}
         """The point that each thread reaches when its system call returns."""
         self._is_armed: Callable[[str], object] = lambda point: False
@@ -96,19 +103,24 @@ class Tracer:
         return self._processes.keys() & self._threads.keys()
 
     def attach(self, pids: Iterable[int]) -> None:
-        """Begins to follow these processes. Raises OSError if none of them can be traced."""
-        error = 0
+        """Begins to follow these processes. Raises OSError if none of them can be traced. SIGCHLD must be blocked."""
+        error, deadline = 0, time.monotonic() + ATTACH_S
         for pid in pids:
-            tried = set(self._threads)
+            tried = set[int]()
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 # A thread may start another one before it is followed.
-                while new := {*map(int, os.listdir(f"/proc/{pid}/task"))} - tried:
+                while new := {*map(int, os.listdir(f"/proc/{pid}/task"))} - tried - self._threads.keys():
                     tried |= new
                     for thread in new:
                         if LIBC.ptrace(SEIZE, thread, 0, OPTIONS):
                             error = ctypes.get_errno()
                         else:
                             self._threads[thread] = self._find_process(pid)
+                            LIBC.ptrace(INTERRUPT, thread, 0, 0)
+                    # The kernel does not report a `fork` or `clone` that has already begun. Its child would inherit
+                    # breakpoints without a tracer. A thread that stops has finished such a call.
+                    while (new & self._threads.keys()) - self._stopped and time.monotonic() < deadline:
+                        self.step(0.001)
         if error and not self._threads:
             raise OSError(error, f"its processes cannot be traced ({os.strerror(error)})")
 
@@ -119,10 +131,10 @@ class Tracer:
     def arm(self, patterns: list[str]) -> None:
         """Holds the first thread that reaches one of these points. In a pattern, `*` stands for any text."""
         names = {*patterns}
-        loose = re.compile("|".join(re.escape(each).replace(r"\*", ".*") for each in patterns if "*" in each))
-        self._is_armed = lambda point: point in names or loose.fullmatch(point)
-        calls = [each for each in patterns if each.startswith((BEFORE, AFTER, LOG, "*"))]
-        self._watch(self._is_armed, follows_calls=bool(calls))
+        # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
+        loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
+        self._is_armed = lambda point: point in names or any(fnmatchcase(point, each) for each in loose)
+        self._watch(self._is_armed, follows_calls=any(map(may_name_call, patterns)))
 
     def _watch(self, breaks_at: Callable[[str], object], *, follows_calls: bool) -> None:
         if self._is_leaving or self.reached:
@@ -199,6 +211,7 @@ class Tracer:
         return self._processes[pid]
 
     def _handle_stop(self, thread: int, number: int, event: int) -> None:
+        self._stopped.add(thread)
         if event == EXEC:
             if (former := _read_event(thread)) != thread:
                 self._forget(former)
