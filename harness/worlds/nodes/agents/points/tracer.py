@@ -3,7 +3,9 @@
 A function gets a breakpoint, which is removed at its first hit. System calls stop a thread twice, so they are followed
 only while they are needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
 and then lets a thread go only when no trap is on its way to it. Forked children inherit breakpoints, so they are
-followed too, and `attach` waits for the births that began before it. The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
+followed too, and `attach` waits for the forks that began before it.
+
+The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
 """
 
 import contextlib
