@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Iterator
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
@@ -11,10 +14,12 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.registry import run_checker
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.phases.final_reads import read_final_state
 from sunder.harness.core.phases.load import Load
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
+from sunder.workloads.connection import Delivery
 
 
 class Log:
@@ -136,6 +141,29 @@ def test_a_client_without_streams_only_writes_and_polls() -> None:
     assert verdict.valid == "valid"
     assert {op.f for op in history.client} == {"put", "watch"}
     assert "streams" not in verdict.evidence
+
+
+def test_a_blocking_stream_is_closed_in_the_thread_of_its_client() -> None:
+    # On the event loop, a driver that waits for a paused node would stop all clients and faults.
+    threads = SimpleQueue[int]()
+
+    class Client(sunder.Client):
+        def open(self, node: sunder.Node) -> None:
+            threads.put(threading.get_ident())
+
+        def stream(self, key: str, position: int) -> Iterator[list[Any]]:
+            try:
+                yield []
+            finally:
+                threads.put(threading.get_ident())
+
+    async def scene() -> None:
+        connection = DriverConnection(Client, lambda _: sunder.Node("n1", "127.0.0.1", 1))
+        await connection.read_stream("k", 0, Delivery(stream=1))
+        connection.close()
+
+    asyncio.run(scene())
+    assert threads.get() == threads.get(timeout=600)
 
 
 def test_a_stream_must_be_a_generator() -> None:

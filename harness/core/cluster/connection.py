@@ -364,15 +364,18 @@ class DriverConnection:
         client, self._client, self._connected = self._client, None, None
         if client is None:
             return
-        vars(client).get(STREAMS, {}).clear()
+        # Closing a stream runs the client's code, which may block unless it is `async`.
+        close_streams = vars(client).get(STREAMS, {}).clear
+        if inspect.isasyncgenfunction(getattr(client, "stream", None)):
+            close_streams()
         if self._transport is not None:
             self._transport.close()
         if inspect.iscoroutinefunction(client.close):
             self._closing = asyncio.get_running_loop().create_task(client.close())
             self._closing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
-            self._thread.end(lambda: None)
+            self._thread.end(close_streams)
         else:
-            self._thread.end(client.close)
+            self._thread.end(close_streams, client.close)
         self._thread = _Thread()
 
     async def aclose(self) -> None:
@@ -477,9 +480,10 @@ class _Thread:
         self._calls.put((done, function))
         return await asyncio.wrap_future(done)
 
-    def end(self, close: Callable[[], Any]) -> None:
-        """Calls `close` after the current call, and ends the thread."""
-        self._calls.put((Future(), close))
+    def end(self, *last_calls: Callable[[], Any]) -> None:
+        """Makes these calls after the current one, and ends the thread."""
+        for call in last_calls:
+            self._calls.put((Future(), call))
         self._calls.put(None)
 
     def _work(self) -> None:
