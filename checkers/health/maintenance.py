@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet
 from sunder.history.history import History
-from sunder.history.op import MAINTENANCE
+from sunder.history.op import MAINTENANCE, NEMESIS
 
 OBLIGATION = f"fault:{MAINTENANCE}"
 
@@ -63,8 +63,19 @@ def list_failed(history: History) -> dict[str, list[Attempt]]:
 
 
 def prove_maintenance(history: History) -> Proof:
-    """At least one operation must have worked, and none may be broken."""
+    """At least one operation must have worked, and none may be broken. Each one in a user's schedule must have begun."""
     attempts, failed = group_attempts(history), list_failed(history)
+    refused = [
+        op.complete
+        for op in history.harness_operations
+        if op.process == NEMESIS and op.invoke.meta.get("family") == MAINTENANCE
+        if op.complete is not None and op.type == "fail"
+    ]
+    if refused and (history.header.config.get("faults") or not attempts):
+        first = refused[0]
+        return mark_unmet(
+            OBLIGATION, f"the operation at {first.time / 1e9:.1f} s did not begin: {first.error}"
+        )
     if not attempts:
         return mark_unmet(OBLIGATION, "no maintenance operation was begun: make the run longer")
     for name, own in failed.items():
