@@ -1,9 +1,11 @@
 """Says what a job could have reached, and what it did reach. A night lists what none of its jobs has reached."""
 
 from sunder.checkers.health.maintenance import group_attempts
-from sunder.harness.config.registry import DATABASES, options_of_system
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
+from sunder.harness.core.plan import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.op import MAINTENANCE
 
@@ -34,7 +36,7 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
         found |= {f"{FAULT}: {name}": name in met for name in list_families(asked) if name != MAINTENANCE}
     if MAINTENANCE in drawn.nemesis:
         attempts = group_attempts(result.history)
-        for name in DATABASES[drawn.system].list_maintenance():
+        for name in list_targets(make_test(drawn)):
             found[f"{OPERATION}: {name}"] = any(each.has_worked for each in attempts.get(name, ()))
     for verdict in result.checks:
         struck = verdict.evidence.get("families", {}).get(POINT, {}) if verdict.checker == "faults" else {}

@@ -9,6 +9,8 @@ import pytest
 from commands import command, printed, python, refused
 
 import sunder
+from sunder.harness.campaign.reach import list_situations
+from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 
 DATABASE = '''
@@ -134,6 +136,21 @@ def test_an_operation_with_nothing_to_do_is_shown_as_not_judged(run: Any) -> Non
     assert "take-checkpoint, because it never worked" in " ".join(each.not_judged for each in result.checks)
 
 
+@pytest.mark.parametrize(
+    ("second", "reason"),
+    [
+        ({"operation": "compcat"}, "no maintenance operation 'compcat'"),
+        ({"nodes": "all"}, "name only one"),
+    ],
+)
+def test_each_operation_of_a_schedule_must_begin(run: Any, second: dict[str, str], reason: str) -> None:
+    first = {"at": "1s", "fault": "maintenance", "operation": "compact", "nodes": "n1"}
+    assert run(faults=[first], nodes=3, time="3s").verdict == "valid"
+    result = run(faults=[first, {**first, "at": "2s", **second}], nodes=3, time="3s")
+    assert result.verdict == "unknown"
+    assert reason in result.message
+
+
 def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
     actions = list_actions(run(nemesis="kill,maintenance", nodes=3, time="40s", pace="watchful"))
     aimed = [
@@ -243,6 +260,12 @@ def test_a_campaign_for_a_named_database_uses_all_its_workloads() -> None:
 def test_a_client_file_is_enough_for_a_campaign(file: Path, tmp_path: Path) -> None:
     ended = python("-m", "sunder", "campaign", "--client", file, "--dry-run", at=tmp_path)
     assert ended.stdout.startswith("system=tiny workload=register nemesis=all"), ended.stderr
+
+
+def test_a_night_on_one_node_need_not_reach_the_maintenance_of_followers(run: Any) -> None:
+    settings = resolve({"system": "etcd", "nodes": 1, "nemesis": "maintenance", "seed": 1})
+    situations = list_situations(settings, settings, run(nemesis="none", time="1s"))
+    assert "maintenance: defragment" in situations and "maintenance: move-leader" not in situations
 
 
 @pytest.mark.slow
