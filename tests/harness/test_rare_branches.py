@@ -12,6 +12,7 @@ from sunder import store
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test, run_settings
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.settings import Settings
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.store import exchange
@@ -54,18 +55,18 @@ def test_no_file_copies_a_constant_that_may_change() -> None:
 
 def test_a_replay_uses_the_recorded_constants_and_not_those_of_the_seed() -> None:
     first = run_settings(resolve({**SHORT, "options": {"exchange.PAGE_BYTES": 256}}))
-    recorded = rare_branches.recorded_constants(first.history.header.config)
+    recorded = read_tuning(first.schedule)
     assert recorded["exchange.PAGE_BYTES"] == 256
     assert len(recorded) > 1
     assert run_settings(resolve(SHORT), first.schedule).recorded.journal == first.recorded.journal
     config = {k: v for k, v in first.schedule.config.items() if k != "options"}
     old = run_settings(resolve(SHORT), msgspec.structs.replace(first.schedule, config=config))
-    assert rare_branches.recorded_constants(old.history.header.config) == {}
+    assert read_tuning(old.schedule) == {}
 
 
 def test_constants_can_stay_at_their_defaults() -> None:
     outcome = run_settings(resolve({**SHORT, "options": {"draw_constants": False}}))
-    assert rare_branches.recorded_constants(outcome.history.header.config) == {}
+    assert read_tuning(outcome.schedule) == {}
 
 
 @pytest.mark.parametrize(

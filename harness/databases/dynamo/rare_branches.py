@@ -11,8 +11,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
 
-import msgspec
-
 from sunder import store
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.options import Option, form_of
@@ -95,15 +93,6 @@ def constants_in_config(values: Mapping[str, int]) -> dict[str, int]:
     """Returns the changed constants that belong to a node's configuration. The keys are fields of `Config`."""
     names = (name for name in values if name.startswith(CONFIG) and name != OWN_BUCKET)
     return {name.removeprefix(CONFIG): values[name] for name in names}
-
-
-def recorded_constants(config: Mapping[str, Any]) -> dict[str, int]:
-    """Returns the store's constants that a run changed. `config` comes from the run's history or schedule.
-
-    Raises msgspec.ValidationError if the recorded values are invalid.
-    """
-    options = msgspec.convert(config.get("options", {}), dict[str, Any])
-    return msgspec.convert(constants_among(options), dict[str, int])
 
 
 def constants_among(options: Mapping[str, Any]) -> dict[str, Any]:
