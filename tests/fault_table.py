@@ -57,7 +57,9 @@ def _fields(fault: str) -> str:
     described: list[str] = []
     for word in words(fault).values():
         default = (
-            "" if word.default is msgspec.NODEFAULT else f"; {str(word.form.write(word.default)).lower()}"
+            ""
+            if word.default in (msgspec.NODEFAULT, "")
+            else f"; {str(word.form.write(word.default)).lower()}"
         )
         described.append(f"`{word.name}` ({_kind(word.field, hints[word.field])}{default})")
     return ", ".join(described)
