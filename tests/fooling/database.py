@@ -177,7 +177,9 @@ class Database(sunder.Database):
     def compact(self, cluster, node):
         if self.defect == "maintenance-never-works":
             raise RuntimeError("permission denied")
-        cluster.connect(node).ask("compact")
+        client = cluster.connect(node)
+        client.socket.settimeout(20)  # a busy machine needs more than a second to write the whole log again
+        client.ask("compact")
 
     def back_up(self, cluster):
         _, entries = cluster.connect(cluster.nodes[0]).ask("changes", 0, 0)

@@ -153,10 +153,11 @@ def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path)
         services[name] = service("a", defect)
         services[name]["entrypoint"][:0] = ["sh", "-c", script, "sh"]
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump({"services": services}))
-    schedule = [{"at": "3s", "fault": "kill", "nodes": "c", "for": "500ms"}]
+    # c must raise its alarms before the kill, 1.5 s after its first request.
+    schedule = [{"at": "5s", "fault": "kill", "nodes": "c", "for": "500ms"}]
     client = type("Restarted", (Client,), {})  # other tests in this process register a system named `client`
     result = sunder.run(
-        client=client, compose=str(tmp_path / "compose.yaml"), faults=schedule, time="5s", **LOAD
+        client=client, compose=str(tmp_path / "compose.yaml"), faults=schedule, time="7s", **LOAD
     )
     assert broken(result) == {
         "node:b": ["Crash: b exited"],

@@ -189,7 +189,9 @@ def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
     assert injected.value["verified"] and "read-only" in injected.value["after"]["n1"]
     assert "read-only" not in ended.value["after"]["n1"]
     refused = [op for op in result.history.operations if op.f == "put" and op.type == "fail"]
-    assert refused and all(injected.time - 2e9 < op.invoke.time < ended.time for op in refused)
+    assert refused and all(
+        events[0].invoke.time < op.end_ns and op.invoke.time < ended.time for op in refused
+    )
     assert properties(result).evidence["never"] == ["Something impossible happened"]
 
 

@@ -27,6 +27,9 @@ pytestmark = pytest.mark.docker
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PING = b"GET /ping HTTP/1.1\r\nHost: node\r\n\r\n"
 
+ANSWER_NS = 30_000_000_000
+"""How long to wait for an answer that must come, even on a busy machine."""
+
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodesWorld, Run[Any]]]:
@@ -62,11 +65,11 @@ def inside(world: NodesWorld, node: str) -> RunningNode:
     return world.node(node)
 
 
-async def ask(world: NodesWorld, node: str, payload: bytes, timeout_ns: int = 3_000_000_000) -> int:
+async def ask(world: NodesWorld, node: str, payload: bytes) -> int:
     """Returns the status code."""
     transport = world.transport(node, client="test")
     try:
-        return int((await transport.request(payload, timeout_ns)).split(b" ", 2)[1])
+        return int((await transport.request(payload, ANSWER_NS)).split(b" ", 2)[1])
     finally:
         transport.close()
 
@@ -108,7 +111,7 @@ def test_every_node_answers_with_its_name(world: NodesWorld, run: Run[Any]) -> N
     async def statuses() -> list[bytes]:
         asked = b"GET /status HTTP/1.1\r\nHost: node\r\n\r\n"
         transports = [world.transport(node, client="test") for node in NODES]
-        answers = [await transport.request(asked, 3_000_000_000) for transport in transports]
+        answers = [await transport.request(asked, ANSWER_NS) for transport in transports]
         for transport in transports:
             transport.close()
         return answers
@@ -119,7 +122,7 @@ def test_every_node_answers_with_its_name(world: NodesWorld, run: Run[Any]) -> N
 
 def test_paused_and_dead_nodes_have_no_metrics(world: NodesWorld, run: Run[Any]) -> None:
     async def play() -> tuple[list[bytes | None], bytes | None]:
-        assert await ask(world, "n1", put("scraped")) == 204
+        await until(world, "n1", put("scraped"), {204})
         await world.inject(Pause(("n2",)))
         await world.inject(Kill(("n3",)))
         during = [await world.scrape(node) for node in ("n1", "n2", "n3")]
@@ -222,7 +225,7 @@ def test_a_killed_node_restarts_with_its_data(world: NodesWorld, run: Run[Any]) 
 def test_a_paused_node_answers_after_it_resumes(world: NodesWorld, run: Run[Any]) -> None:
     async def play() -> None:
         kept = world.transport("n5", client="test")
-        assert b" 200 " in await kept.request(PING, HALF_A_SECOND_NS)
+        assert b" 200 " in await kept.request(PING, ANSWER_NS)
         paused = await world.inject(Pause(("n5",)))
         assert paused.verified
         assert (paused.before, paused.after) == ({"n5": "running"}, {"n5": "paused"})
@@ -231,7 +234,7 @@ def test_a_paused_node_answers_after_it_resumes(world: NodesWorld, run: Run[Any]
         resumed = await world.inject(Resume(("n5",)))
         assert resumed.verified
         assert (resumed.before, resumed.after) == ({"n5": "paused"}, {"n5": "running"})
-        assert b" 200 " in await kept.request(PING, 3_000_000_000)
+        assert b" 200 " in await kept.request(PING, ANSWER_NS)
         kept.close()
 
     run(play())

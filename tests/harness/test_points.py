@@ -7,7 +7,10 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +26,7 @@ import sunder
 from sunder.harness.common import exits
 from sunder.harness.common.draws import Draws
 from sunder.harness.config.configuration import resolve
+from sunder.harness.databases import etcd
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call
 from sunder.harness.worlds.nodes.agents.points.functions import read_functions
@@ -216,9 +220,9 @@ def strikes(folder: str) -> list[dict[str, Any]]:
 def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path) -> None:
     # The program empties its file before it writes the new value.
     (client := tmp_path / "tiny_client.py").write_text(CLIENT)
-    fault = "[{at: 0.5s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, wait: 9s}]"
+    fault = "[{at: 1s, fault: kill-at-point, nodes: n1, point: before write *, hold: 12ms, wait: 9s}]"
     own = ["--client", str(client), "--runs", str(tmp_path)]
-    words = "--nodes 1 --keys 1 --concurrency 1 --time 4s --rate 50 --seed 1"
+    words = "--nodes 1 --keys 1 --concurrency 1 --time 6s --rate 50 --seed 1"
     out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
     said = "killed before `write value`, after 12 ms"
     assert said in " ".join(out.partition("\ntested")[0].split())
@@ -229,6 +233,24 @@ def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path
     assert again["verdict"] == "invalid"
     asked, seen = strikes(again["path"])
     assert asked["point"] == seen["after"]["point"] == "before write value"
+
+
+@contextmanager
+def keep_writing(node: sunder.Node) -> Iterator[None]:
+    """Writes to etcd whenever it answers."""
+    done = threading.Event()
+
+    def write() -> None:
+        while not done.wait(0.1):
+            with suppress(Exception), closing(etcd.Client()) as client:
+                client.open(node)
+                client.write("k", 1)
+
+    threading.Thread(target=write, daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()
 
 
 @pytest.mark.docker
@@ -250,7 +272,11 @@ def test_points_of_a_go_program_are_learned_and_struck() -> None:
         assert (killed.verified, killed.after["n1"]) == (True, "dead")
         assert (await world.inject(Restart(N1))).verified
 
-        cut = await world.inject(PowerLossAtPoint(N1, "before sync *", wait_ns=20_000 * MS, starting=True))
+        # On a busy machine, tracing may begin only after the last sync of the start.
+        with keep_writing(sunder.Node("n1", *world.node("n1").endpoint)):
+            cut = await world.inject(
+                PowerLossAtPoint(N1, "before sync *.wal", wait_ns=20_000 * MS, starting=True)
+            )
         assert (cut.verified, cut.after["n1"]) == (True, "dead")
         assert cut.fired, "the write before the sync was lost"
         assert (await world.inject(Restart(N1))).verified

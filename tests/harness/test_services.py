@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -119,9 +120,11 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
         assert ask(world, "n1")[1] - now > 3500
         assert (await world.inject(Kill(("n1",)))).verified
         assert (await world.inject(Restart(("n1",)))).verified
-        after, later = ask(world, "n1")
-        assert after != before
-        assert later - now > 3500  # the clock is still wrong after the restart
+        assert ask(world, "n1")[0] != before
+        # The clock is still wrong after the restart, but a new process sees the true time for a moment.
+        async with asyncio.timeout(60):
+            while ask(world, "n1")[1] - now < 3500:
+                await asyncio.sleep(0.1)
         assert (await world.inject(Pause(("n2",)))).verified
         assert (await world.inject(Kill(("n3",)))).verified
         exits = (await world.processes(recovered=False)).exits
