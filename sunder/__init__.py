@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from sunder.harness.common.errors import UsageError as UsageError
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
+    from sunder.harness.core.aspects.administration import Administration as Administration
+    from sunder.harness.core.aspects.behavior import Behavior as Behavior
+    from sunder.harness.core.aspects.deployment import Deployment as Deployment
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
     from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
@@ -92,6 +95,9 @@ PUBLIC = {
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
+    "harness.core.aspects.administration": ("Administration",),
+    "harness.core.aspects.behavior": ("Behavior",),
+    "harness.core.aspects.deployment": ("Deployment",),
     "harness.core.client": ("Client", "Node"),
     "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),

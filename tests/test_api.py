@@ -178,6 +178,10 @@ class Constructed(Txdb):
     ("changed", "problem"),
     [
         ({"database": Unguarded()}, "guarantees nothing about the data"),
+        (
+            {"database": Txdb(isolation="snapshot"), "workload": sunder.workloads.QUEUE},
+            "guarantees nothing about",
+        ),
         ({"database": Unheard()}, "Txdb does not read them"),
         ({"database": Constructed("snapshot")}, "a replay could not create Constructed again"),
         (

@@ -80,10 +80,11 @@ class Declaration:
     _unbound: Declaration | None = None
 
     def __init_subclass__(cls) -> None:
-        cls._options = {**cls._options, **options.collect_options(cls)}
         if Declaration in cls.__bases__:
             cls._base = cls
+            cls._options = {n: o for base in cls.__bases__ for n, o in options.collect_options(base).items()}
             return
+        cls._options = {**cls._options, **options.collect_options(cls)}
         if "promises" in vars(cls):  # the second spelling
             cls.guarantees = vars(cls)["promises"]
         check_attributes(cls, cls._base)

@@ -167,7 +167,7 @@ MIXED = """
 workers: 1
 parts:
   - {workloads: register, seeds: 3}
-  - {systems: txdb, workloads: [append, queue], settings: {options: {isolation: snapshot}}, seeds: 2}
+  - {systems: txdb, workloads: [append, bank], settings: {options: {isolation: snapshot}}, seeds: 2}
   - {systems: [etcd, redis], seeds: 4}
 """
 
