@@ -11,7 +11,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES, find_world, fitting
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Failure, Result
-from sunder.harness.reproduce import in_simulator, inputs, on_nodes
+from sunder.harness.reproduce import fewer_nodes, in_simulator, inputs, on_nodes
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results.recording import Recording
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
@@ -44,13 +44,13 @@ def shrink(
         settings = inputs.settings_in(source, first, here)
         shrunk = in_simulator.shrink(source, settings, wanted, budget_seconds)
         if shrunk.result is not None or shrunk.interrupted or first == last:
-            return settings, shrunk
+            return fewer_nodes.shrink(settings, shrunk, end)
         screen.note(f"the simulator does not show the failure: {shrunk.why}")
     settings = inputs.settings_in(source, last, own)
     rare = "" if find_world(last).deterministic else "; the failure may not appear in every attempt"
     left_seconds = max(1.0, end - time.monotonic())
     screen.note(f"shrinking {find_world(last).where} for at most {left_seconds:.0f} s{rare}")
-    return settings, on_nodes.shrink(source, settings, wanted[0], left_seconds)
+    return fewer_nodes.shrink(settings, on_nodes.shrink(source, settings, wanted[0], left_seconds), end)
 
 
 def save(source: inputs.Input, settings: Settings, result: Result) -> Recording:

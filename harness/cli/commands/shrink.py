@@ -20,6 +20,7 @@ from sunder.harness.reproduce import emitting, inputs, replaying, smallest
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
+from sunder.harness.results.wording import count
 from sunder.nemeses.schedule import TimedFault, TimedOp
 
 
@@ -93,6 +94,8 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
             screen.prose(f"{'':15}without it {instead[id(event)]}")
     for name, value in read_tuning(shrunk.schedule).items():
         screen.prose(f"    with the option {name} = {value}")
+    if settings.nodes < source.settings.nodes:
+        screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     running.print_verdict(last)
     if not world.deterministic:
         repeated = (
