@@ -83,15 +83,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def jobs(self, first_new: int = 1) -> dict[str, Job]:
         """Returns the jobs by key, in the order in which they run.
 
-        New seeds count up from `first_new`. The seeds of each part are spread over the whole night. A job that is in
-        several parts runs once.
+        New seeds count up from `first_new`, and differ between configurations, so that these draw different constants
+        and faults. The seeds of each part are spread over the whole night. A job that is in several parts runs once.
         """
         spread: list[tuple[float, str, Job]] = []
         for part in self.parts:
             named = [(Job(c).digest, c) for c in part.configurations]
             for place, number in enumerate(part.seeds):
-                seed = number if number >= 0 else first_new - 1 - number
                 for digest, settings in named:
+                    seed = number if number >= 0 else first_new - 1 - number + int(digest[:5], 16)
                     job = Job(msgspec.structs.replace(settings, seed=seed))
                     spread.append((place / len(part.seeds), f"{digest}-{seed}", job))
         spread.sort(key=itemgetter(0))
