@@ -13,10 +13,9 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.health.faults import BACKUP
 from sunder.checkers.registry import GUARANTEES, OF_EVERY_SYSTEM
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
-from sunder.history.op import Header
+from sunder.history.op import BACKUP, Header
 
 
 class Status(StrEnum):

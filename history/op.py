@@ -25,6 +25,9 @@ READER = "reader"
 """The process that makes the final reads. If the final reads go through every node, `reader-n1` reads through n1. On
 real nodes, several reads run at the same time, so there are further readers with names such as `reader-n1/2`."""
 
+BACKUP = "backup"
+"""The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
+
 MAINTENANCE = "maintenance"
 """The family of the nemesis's operations that begin an administrative operation, such as a compaction. Observations
 with this name say how they ended."""

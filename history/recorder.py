@@ -1,5 +1,6 @@
 """The recorder gives each event its index and time, and checks that clients complete what they invoke."""
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -27,6 +28,8 @@ class Recorder:
         """The number of client operations that ended with each result. An operation with several requests counts once."""
         self.writes = 0
         """The number of successful client operations that were invoked with a value."""
+        self.served = Counter[str]()
+        """The number of successful client operations of each name."""
         self.answered = ""
         """The node that answered a client most recently."""
         self.phase = ""
@@ -70,6 +73,7 @@ class Recorder:
         asked = stack.pop()
         if not stack and isinstance(process, int):
             self.counts[op.type] += 1
+            self.served[op.f] += op.type == "ok"
             self.writes += op.type == "ok" and asked.value is not None
             self.answered = (op.type == "ok" and op.node) or self.answered
         return self._record(op)

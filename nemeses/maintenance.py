@@ -8,6 +8,7 @@ import msgspec
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
+from sunder.nemeses.point import AtPoint
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
@@ -24,9 +25,20 @@ FIRST_STRIKE = 1_000_000
 """Operations in the background are numbered from here, so that they share no number with a strike."""
 
 
-def make_operation(name: str, node: str, *, awaited: bool = False) -> Custom:
-    """Returns the request to begin an operation on a node. If it is `awaited`, later faults wait until it has ended."""
-    return Custom((node,), MAINTENANCE, (("operation", name), ("awaited", awaited)), instant=True)
+def make_operation(name: str, node: str, *, awaited: bool = False, repeated: bool = False) -> Custom:
+    """Returns the request to begin an operation on a node.
+
+    If it is `awaited`, later faults wait until it has ended. If it is `repeated`, it runs until the next fault has struck.
+    """
+    values = (("operation", name), ("awaited", awaited), *[("repeated", True)] * repeated)
+    return Custom((node,), MAINTENANCE, values, instant=True)
+
+
+def choose_operations(operations: Mapping[str, str], draw: Draw) -> dict[str, str]:
+    """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two."""
+    order = shuffle_items(tuple(operations), draw, "maintenance-kept")
+    kept = {*order[:2], *(name for name in order if draw("maintenance-left-out", name) % 3)}
+    return {name: target for name, target in operations.items() if name in kept}
 
 
 def add_maintenance(
@@ -36,14 +48,14 @@ def add_maintenance(
     window_ns: tuple[int, int],
     draw: Draw,
 ) -> list[TimedFault]:
-    """Returns a plan with maintenance in the background, and just before half of the faults that stop a process.
+    """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node.
     """
     events = [*_in_background(planned, operations, nodes, window_ns, draw)]
     earlier_ns = window_ns[0]
     for event in planned:
-        if isinstance(event.fault, STOPPING) and draw("aimed", event.order) % 2:
+        if isinstance(event.fault, (*STOPPING, AtPoint)) and draw("aimed", event.order) % 2:
             events.append(_aim(event, operations, earlier_ns, draw))
             events.append(msgspec.structs.replace(event, watches=False))
         else:
@@ -79,13 +91,18 @@ def _in_background(
 
 
 def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> TimedFault:
-    """Returns an operation on a node that the fault will hit. The fault strikes during it, or right after it."""
+    """Returns an operation on a node that the fault will hit. The fault strikes during it, or right after it.
+
+    A fault at a point must first learn the points of the operation, and then meet one of them. So the operation repeats.
+    """
     name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
     node = operations[name] or shuffle_items(nodes_in(event.fault), draw, "aimed-node", event.order)[0]
     lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
+    repeated = isinstance(event.fault, AtPoint)
+    awaited = not repeated and bool(draw("aimed-after", event.order) % 2)
     return TimedFault(
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
-        make_operation(name, node, awaited=bool(draw("aimed-after", event.order) % 2)),
+        make_operation(name, node, awaited=awaited, repeated=repeated),
         event.order + SERIES_MAX // 2,  # it belongs to the same strike
         watches=event.watches,
     )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from sunder.history.op import BACKUP
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
@@ -229,10 +230,12 @@ class _Strikes:
         overlap.
 
         All families that affect processes and disks share one lock. Every other family has its own lock. While a node of
-        a small cluster is away, the others would have no majority if another node failed too.
+        a small cluster is away, the others would have no majority if another node failed too. A restore starts all
+        nodes, so no node may have left then.
         """
         is_small = name == "membership" and self._scope.rejoins and len(self._scope.nodes) < SMALL
-        return {_lock(name)} | ({"partition", "processes"} if is_small else set())
+        locks = {_lock(name)} | ({"partition", "processes"} if is_small else set[str]())
+        return locks | {"membership"} if name == BACKUP else locks
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Returns random faults for one strike, in the order of their times."""

@@ -96,6 +96,10 @@ LIBRARY_WEIGHT = 0.05
 """The weight of a function in a library, if a function of the database itself has the weight 1."""
 
 
+RECENT_WEIGHT = 4
+"""The weight of a point that the program has just passed, if other points have the weight 1."""
+
+
 def kind_of(name: str) -> str:
     """Returns the kind of a point.
 
@@ -138,18 +142,21 @@ class Catalog:
         """For each point, the number of rounds in which a thread has passed it."""
         self.struck: Counter[str] = Counter()
         self._owners: dict[str, str] = {}
+        self._recent: set[str] = set()
 
     def add_round(self, seen: Mapping[str, str]) -> None:
         """Adds the points of a short time. `seen` maps each point to the publisher of its code, or to ""."""
         self.rounds += 1
         self.seen.update(seen.keys())
         self._owners |= seen
+        self._recent = set(seen)
 
     def choose(self, draw: Draw, number: int) -> list[str]:
         """Returns all points in the order in which to arm them. The points of one random kind come first.
 
         In half of the cases, all points are equally likely to come early. Otherwise, rare points are more likely. Points
         that have been struck are less likely, and so are libraries: code of others than the most frequent publisher.
+        Points of the latest round are more likely, because the program may have ended the work that passed the others.
         """
         kinds = sorted({*map(kind_of, self.seen)})
         kinds.sort(key=lambda kind: -math.log(_draw_share(draw, "point-kind", number, kind)) / KINDS[kind])
@@ -158,6 +165,7 @@ class Catalog:
 
         def rank(name: str) -> tuple[int, float]:
             weight = (1 if self._owners[name] in own else LIBRARY_WEIGHT) / (1 + self.struck[name])
+            weight *= RECENT_WEIGHT if name in self._recent else 1
             weight /= self.seen[name] ** 2 if prefers_rare else 1
             return kinds.index(kind_of(name)), -math.log(_draw_share(draw, "point", number, name)) / weight
 

@@ -25,7 +25,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
-from sunder.history.op import LEFT_OUT, MAINTENANCE, NEMESIS, Op
+from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Op
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -46,9 +46,6 @@ STRIKE = "strike"
 
 WHOLE_DISK = ("power-loss", "power-loss-at-point", "wipe", "rollback")
 """The faults that must reach all data of a node."""
-
-BACKUP = "backup"
-"""The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
 CRASH_AT_POINT = {"kill-at-point": "kill", "power-loss-at-point": "power"}
 """The faults at points that end a process, each with the family whose faults end it in the same way."""

@@ -16,13 +16,14 @@ from sunder.checkers.guarantees import (
     CrashGuarantee,
     ExpectedExit,
 )
-from sunder.checkers.health.faults import BACKUP, CRASH_AT_POINT
+from sunder.checkers.health.faults import CRASH_AT_POINT
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.common.errors import duration_seconds
 from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.properties import properties_of
+from sunder.history.op import BACKUP
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Workload

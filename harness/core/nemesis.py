@@ -21,7 +21,8 @@ from sunder.harness.core.plan import Budget
 from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
 from sunder.harness.core.world import Unsupported
-from sunder.history.op import LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
+from sunder.history.generator import NEVER
+from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
@@ -162,6 +163,7 @@ class Nemesis:
         finally:
             if disturbs:
                 self.administrator.note_fault(is_active=bool(self.standing))
+                self.administrator.end_repeats()
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._unfinished else {}
         return op.complete_as("ok", evidence, **meta)
 
@@ -186,6 +188,8 @@ class Nemesis:
                 self._unfinished.expect_restart(fault)
                 return await inject_custom(fault, self._cluster)
             case EndCustom():
+                if fault.family == BACKUP:  # a restore needs all members
+                    await self._unfinished.await_changes(NEVER)
                 await self._unfinished.await_nodes()
                 return await inject_custom(fault, self._cluster)
             case _:

@@ -6,7 +6,7 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
-from sunder.nemeses.maintenance import add_maintenance
+from sunder.nemeses.maintenance import add_maintenance, choose_operations
 from sunder.nemeses.plan import Scope, budget, creeping, parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import FOLLOWER, nodes_in
@@ -65,7 +65,8 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     )
     if MAINTENANCE not in test.families:
         return planned
-    return add_maintenance(planned, list_targets(test), names, (begin_ns, test.time_ns), draw)
+    operations = choose_operations(list_targets(test), draw) if test.watchful else list_targets(test)
+    return add_maintenance(planned, operations, names, (begin_ns, test.time_ns), draw)
 
 
 def list_targets(test: Test) -> dict[str, str]:

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 
-from sunder.checkers.health.faults import BACKUP
 from sunder.checkers.registry import OF_EVERY_SYSTEM
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core import guarantees
@@ -11,7 +10,7 @@ from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
 from sunder.harness.core.plan import list_targets
 from sunder.harness.core.test import Test
-from sunder.history.op import MAINTENANCE
+from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import WORKLOADS
@@ -78,12 +77,11 @@ def _of_class(test: Test) -> Iterator[str]:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
         return
     judges_data = any(declared[checker] for checker in declared if checker not in OF_EVERY_SYSTEM)
-    # At its weak isolation levels, a built-in database runs some workloads only to show what they do to the data.
-    only_measures = not database.read_every_node and translates.__module__.startswith(
-        "sunder.harness.databases."
-    )
-    if not (judges_data or test.checkers or only_measures):
-        yield f"{name} guarantees nothing about the data of {test.workload.name}: return a checker from `guarantees_by_checker`"
+    if not (judges_data or test.checkers):
+        yield (
+            f"{name} guarantees nothing about the data of {test.workload.name}: choose another workload, name a "
+            "checker in --checkers, or return one from `guarantees_by_checker`"
+        )
 
 
 def _find_owner(kind: type, attribute: str) -> type:
@@ -105,8 +103,8 @@ def _of_faults(test: Test) -> Iterator[str]:
             yield f"the maintenance operation {name} needs to know the leader: add a method `leader` to the client"
     if test.watchful and (test.script is not None or test.creeping_rot or test.reseed):
         yield "a watchful nemesis chooses the times of its faults: leave out --faults, --creeping-rot and --reseed, or --pace"
-    if {BACKUP, "membership"} <= families:
-        yield "a restore starts all nodes, even those that have left the cluster: remove `backup` or `membership`"
+    if {BACKUP, "membership"} <= families and not database.defines("join"):
+        yield "a backup cannot be restored after spare nodes have joined: remove `backup` or `membership`"
     if world.finds_running_nodes(database) or not database.isolated:
         for name in [family for family in test.families if family in CUSTOM_FAULTS]:
             if name == BACKUP:

@@ -6,10 +6,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from building import make_test
 from commands import command, printed, python, refused
 
 import sunder
+from sunder.databases import Etcd
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.core.cluster.backup import Backup
+from sunder.harness.core.plan import plan_faults
+from sunder.nemeses import MEMBERSHIP
+from sunder.nemeses.fault import tag_of
 
 DATABASE = '''
 import sunder
@@ -145,6 +151,37 @@ def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
     assert {*aimed} == {True, False}, "some strike during the operation, and some right after it"
 
 
+def test_an_operation_repeats_until_the_next_fault(run: Any) -> None:
+    faults = [
+        {"at": "1s", "fault": "maintenance", "operation": "compact", "nodes": "n1", "repeated": True},
+        {"at": "3s", "fault": "pause", "nodes": "n1", "for": "1s"},
+    ]
+    attempts = run(faults=faults).history.select_observations("maintenance")
+    assert len(attempts) > 20
+    assert max(each.value["began_ns"] for each in attempts) - attempts[0].value["began_ns"] < 2_100_000_000
+
+
+def test_a_fault_at_a_point_is_aimed_at_an_operation_that_repeats() -> None:
+    words = ["run", "--system", "etcd", "--nemesis", "point,maintenance", "--seed", "1", "--dry-run"]
+    lines = printed(words).out.splitlines()
+    assert any("repeated" in first and "point" in then for first, then in pairwise(lines)), lines
+
+
+def test_each_watchful_run_leaves_out_other_operations() -> None:
+    words = ["run", "--system", "etcd", "--nemesis", "maintenance", "--pace", "watchful", "--dry-run"]
+    plans = [printed([*words, "--seed", str(seed)]).out for seed in range(8)]
+    uses = [sum(name in plan for plan in plans) for name in Etcd.list_maintenance()]
+    assert 0 < min(uses) < len(plans)
+
+
+def test_a_backup_is_never_restored_while_a_node_has_left() -> None:
+    test = make_test(Etcd(), world=sunder.Docker(nodes=5), faults=[Backup, MEMBERSHIP], time_seconds=300)
+    planned = [tag_of(each.fault) for each in plan_faults(test)]
+    assert {"leave", "end-custom"} <= {*planned}
+    assert {then for first, then in pairwise(planned) if first == "leave"} == {"settle-ring"}
+    assert {then for first, then in pairwise(planned) if first == "custom"} == {"end-custom"}
+
+
 def test_a_database_without_maintenance_says_how_to_add_it() -> None:
     assert "@sunder.maintenance" in refused(["run", "--nemesis", "maintenance"])
 
@@ -220,11 +257,15 @@ def test_an_unknown_setting_cannot_vary() -> None:
 
 
 def test_a_failure_is_shrunk_to_the_operation_and_the_setting_that_it_needs(run: Any, tmp_path: Path) -> None:
-    result = run(nemesis="maintenance", options={"defect": "loses", "segment": 10, "cache": 1}, runs=tmp_path)
+    options = {"defect": "loses", "segment": 10, "cache": 1}
+    result = run(nemesis="maintenance", nodes=3, options=options, runs=tmp_path)
     out = printed(["shrink", str(result.folder), "--runs", str(tmp_path)], code=0).out
     assert "with the option segment = 10" in out and "cache" not in out
     assert "operation compact" in out or "operation: compact" in out
     assert "checkpoint" not in out
+    assert "on 1 node instead of 3" in out
+    again = sunder.replay(next(line for line in out.splitlines() if line.startswith("replay")).split()[3])
+    assert (again.reproduced, again.history.header.nodes) == (True, ("n1",))
 
 
 # One command

@@ -30,6 +30,10 @@ CALL_NS_MAX = 30_000_000_000
 AFTERMATH_NS = 3_000_000_000
 """How long after a heal an operation may still fail because of the fault."""
 
+REPEATS_NS_MAX = 10_000_000_000
+REPEAT_GAP_NS = 50_000_000
+"""How long an operation repeats if no fault strikes, and the pause between two attempts."""
+
 CLOSING_NS_MAX = 10_000_000_000
 """How long the recovery waits for the last operations."""
 
@@ -42,6 +46,7 @@ class Maintenance(Fault):
         description="name of the operation", field="", form=form_of(str), default="", by_file=True
     )
     awaited: bool = option("later faults wait until the operation has ended", False)
+    repeated: bool = option("the operation runs again and again, until the next fault has struck", False)
 
     def inject(self, cluster: Cluster, node: Node) -> None:
         raise AssertionError("the nemesis hands maintenance to its administrator")
@@ -59,10 +64,15 @@ class Administrator:
         self._calm_ns = 0
         """The time from which no fault disturbs the database."""
         self._calls: set[asyncio.Task[Any]] = set()
+        self._repeat_until_ns: dict[str, int] = {}
 
     def note_fault(self, *, is_active: bool) -> None:
         """Says that a fault or a heal takes place now, and whether any fault is active afterwards."""
         self._calm_ns = NEVER if is_active else self._world.now_ns() + AFTERMATH_NS
+
+    def end_repeats(self) -> None:
+        """Lets the operations that repeat end after their present attempt."""
+        self._repeat_until_ns.clear()
 
     async def begin(self, request: Custom) -> Evidence:
         """Begins an operation on the first node of the request. Raises Unsupported if that is not possible now."""
@@ -76,18 +86,31 @@ class Administrator:
             raise Unsupported(f"{node.name} is no member now")
         if name in self._running:
             raise Unsupported(f"an earlier {name} has not ended")
-        task = self._running[name] = self._world.spawn(self._attempt(name, node), name=name)
+        if values.get("repeated"):
+            self._repeat_until_ns[name] = began_ns + REPEATS_NS_MAX
+        task = self._running[name] = self._world.spawn(self._run(name, node), name=name)
         if values.get("awaited"):
             await self._wait([task], AWAITED_NS_MAX)
         return Evidence(True, f"{name} was requested; the history says how it ended", began_ns, began_ns)
 
     async def finish(self) -> None:
         """Waits a while for the operations that still run. The others are recorded as unanswered."""
+        self.end_repeats()
         if running := [*self._running.values()]:
             await self._wait(running, CLOSING_NS_MAX)
             for call in self._calls:
                 call.cancel()
             await asyncio.wait(running)
+
+    async def _run(self, name: str, node: Node) -> None:
+        try:
+            await self._attempt(name, node)
+            while self._world.now_ns() < self._repeat_until_ns.get(name, 0):
+                await self._world.sleep(REPEAT_GAP_NS)
+                if name in self._repeat_until_ns:
+                    await self._attempt(name, node)
+        finally:
+            del self._running[name]
 
     async def _attempt(self, name: str, node: Node) -> None:
         began_ns, error, answer = self._world.now_ns(), "no answer", None
@@ -100,7 +123,6 @@ class Administrator:
         finally:
             call.cancel()
             self._calls.remove(call)
-            del self._running[name]
         ended = Attempt(
             operation=name,
             began_ns=began_ns,

@@ -11,13 +11,13 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from sunder.checkers.health.faults import BACKUP
 from sunder.checkers.health.restore import Marked
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import FAILURES, Marker, methods, writers
 from sunder.harness.core.fault import Fault
+from sunder.history.op import BACKUP
 from sunder.workloads.connection import Definite
 
 MARK_S = 4.0

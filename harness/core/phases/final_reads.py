@@ -5,13 +5,12 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from sunder.checkers.health.faults import BACKUP
 from sunder.harness.core.cluster.backup import restored_markers
 from sunder.harness.core.phases.comparison import READERS, final_keys
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.phases.recovery import RETRY_NS
 from sunder.harness.core.session import Session
-from sunder.history.op import READER, Op
+from sunder.history.op import BACKUP, READER, Op
 
 
 async def read_final_state(session: Session, new_key: str) -> None:

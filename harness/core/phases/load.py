@@ -116,8 +116,18 @@ class Load:
         return follow_schedule(schedule, unhurried=self._is_unhurried)
 
     def _watch_service(self) -> Callable[[], bool]:
-        """Returns a function that says whether clients have been served from now on. Reads alone do not count."""
+        """Returns a function that says whether clients have been served from now on.
+
+        Reads alone do not count. Nor do writes alone: each kind of operation must get half of its usual share.
+        """
         recorder = self._session.recorder
-        served, writes = recorder.counts["ok"], recorder.writes
+        before, writes = recorder.served.copy(), recorder.writes
         needed = min(max(SERVED_MIN, self._test.rate * SERVED_SECONDS), SERVED_MAX)
-        return lambda: recorder.counts["ok"] - served >= needed and (recorder.writes > writes or not writes)
+        shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
+
+        def is_served() -> bool:
+            since = recorder.served - before
+            has_written = recorder.writes > writes or not writes
+            return since.total() >= needed and has_written and all(since[f] >= n for f, n in shares.items())
+
+        return is_served
