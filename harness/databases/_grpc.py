@@ -10,10 +10,10 @@ PREFIX_BYTES = 5
 """Each message begins with a flag for compression, and with its length."""
 
 
-def call(node, method, timeout_seconds):
+def call(node, method, timeout_seconds, metadata):
     """Returns the decoded answer, which must fit into one frame. Raises ConnectionError if there is none."""
     fields = {":method": "POST", ":scheme": "http", ":path": method, ":authority": node.name}
-    fields |= {"content-type": "application/grpc", "te": "trailers"}
+    fields |= {"content-type": "application/grpc", "te": "trailers", **metadata}
     headers = b"".join(b"\0" + _encode_text(name) + _encode_text(text) for name, text in fields.items())
     request = _encode_frame(SETTINGS, 0, 0, b"") + _encode_frame(HEADERS, END_HEADERS, 1, headers)
     request += _encode_frame(DATA, END_STREAM, 1, bytes(PREFIX_BYTES))

@@ -23,6 +23,17 @@ TUNING = {
 }
 """The flag for each option. It is given only if the option differs from etcd's default."""
 
+CATCH_UP = (
+    " $(for flag in --{{,experimental-}}snapshot-catchup-entries={}; do"
+    " etcd $flag --version &>/dev/null && echo $flag && break; done)"
+)
+"""Only newer releases have this flag, and its name has changed. So the node tries which one it accepts."""
+
+ADMINISTRATOR, APPLICATION = "root", "application"
+"""The users, with the option `authentication`. Each has a role and a password of the same name."""
+
+NOT_LOGGED_IN = ("user name is empty", "invalid auth token", "revision of auth store is old")
+
 WAIT_SECONDS = 0.05
 """How long a stream waits for news before it yields an empty list."""
 
@@ -47,6 +58,12 @@ class Etcd(sunder.Database):
     compaction_batch_limit = sunder.option(
         "revisions that one step of a compaction removes", 1000, varies=(2, 10, 100)
     )
+    catch_up_entries = sunder.option(
+        "log entries that a leader keeps for nodes that lag behind; old releases ignore it",
+        5000,
+        varies=(10, 100),
+    )
+    audit_lag = sunder.option("revisions that the maintenance `audit` looks back", 0, varies=(0, 0, 0, 1000))
     election_ms = sunder.option(
         "time without a leader after which a node starts an election", 1000, varies=(500,)
     )
@@ -61,7 +78,25 @@ class Etcd(sunder.Database):
             + "".join(
                 f" --{flag} {self.chosen[name]}" for name, flag in TUNING.items() if name in self.chosen
             )
+            + CATCH_UP.format(self.catch_up_entries) * ("catch_up_entries" in self.chosen)
+            + " --bcrypt-cost 4" * self.chosen_client.authentication
         )
+
+    def set_up(self, cluster):
+        client = cluster.connect()
+        if not client.authentication:
+            return
+        everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
+        for name in (ADMINISTRATOR, APPLICATION):
+            for path, request in (("user", {"name": name, "password": name}), ("role", {"name": name})):
+                try:
+                    client.ask(f"auth/{path}/add", request)
+                except RuntimeError as problem:
+                    if "already exists" not in str(problem):
+                        raise
+            client.ask("auth/user/grant", {"user": name, "role": name})
+        client.ask("auth/role/grant", {"name": APPLICATION, "perm": everything})
+        client.ask("auth/enable", {})
 
     @sunder.maintenance
     def compact(self, cluster, node):
@@ -90,6 +125,18 @@ class Etcd(sunder.Database):
         client = cluster.connect(node)
         lease = client.ask("lease/grant", {"TTL": 2})["ID"]
         client.ask("kv/put", {"key": encode_value(f"leased-{lease}"), "value": "AA==", "lease": lease})
+
+    @sunder.maintenance
+    def audit(self, cluster, node):
+        """Reads a revision, and notes this in the same transaction."""
+        client, key = cluster.connect(node), encode_value("audit")
+        revision = max(1, read_revision(client.ask("kv/range", {"key": key})) - self.audit_lag)
+        read = {"request_range": {"key": key, "revision": revision if self.audit_lag else 0}}
+        try:
+            client.ask("kv/txn", {"success": [read, {"request_put": {"key": key, "value": "AA=="}}]})
+        except RuntimeError as problem:
+            if "compacted" not in str(problem):
+                raise
 
     def leave(self, cluster, node):
         remove(cluster.connect(), node)
@@ -121,7 +168,7 @@ class Etcd(sunder.Database):
 
 
 def download_snapshot(client):
-    client.http.request("POST", "/v3/maintenance/snapshot", "{}")
+    client.http.request("POST", "/v3/maintenance/snapshot", "{}", client.log_in(ADMINISTRATOR))
     return b"".join(b64decode(json.loads(line)["result"]["blob"]) for line in client.http.getresponse())
 
 
@@ -159,8 +206,12 @@ class Client(sunder.Client):
         "streams ask etcd up to which revision they are complete", False, varies=(True,)
     )
 
+    authentication = sunder.option(
+        "clients log in, and their rights are checked", False, varies=(False, False, True)
+    )
+
     def open(self, node):
-        self.node = node
+        self.node, self.credentials = node, {}
         self.http = HTTPConnection(node.address, node.port, timeout=self.timeout_seconds)
         self.http.connect()
 
@@ -225,12 +276,30 @@ class Client(sunder.Client):
     def digest(self):
         # The hash covers all revisions since the last compaction, so it shows even a write that was later replaced.
         # Before etcd 3.6, the HTTP gateway cannot ask for it.
-        answer = _grpc.call(self.node, "/etcdserverpb.Maintenance/HashKV", self.timeout_seconds)
+        method = "/etcdserverpb.Maintenance/HashKV"
+        answer = _grpc.call(self.node, method, self.timeout_seconds, self.log_in(ADMINISTRATOR))
         revision, compacted = _grpc.decode(answer[1])[3], max(0, answer.get(3, 0))
         return revision, f"hash {answer.get(2, 0):08x} (compacted up to {compacted})"
 
     def ask(self, path, request):
-        self.http.request("POST", f"/v3/{path}", json.dumps(request))
+        user = APPLICATION if path.startswith(("kv/", "lease/", "lock/")) else ADMINISTRATOR
+        try:
+            return self.post(path, request, self.credentials.get(user, {}))
+        except Refused as problem:
+            if not any(text in str(problem) for text in NOT_LOGGED_IN):
+                raise
+        return self.post(path, request, self.log_in(user))
+
+    def log_in(self, user):
+        """Returns the HTTP headers with a new token. A node forgets tokens when it restarts."""
+        if self.authentication:
+            token = self.post("auth/authenticate", {"name": user, "password": user}, {})["token"]
+            self.credentials[user] = {"authorization": token}
+            return self.credentials[user]
+        return {}
+
+    def post(self, path, request, headers):
+        self.http.request("POST", f"/v3/{path}", json.dumps(request), headers)
         response = self.http.getresponse()
         answer = json.loads(response.read())
         if response.status != 200:
@@ -243,14 +312,13 @@ class Watch:
     """A watch of one key, on a connection of its own."""
 
     def __init__(self, client, key, position):
+        credentials = "".join(f"{name}: {text}\r\n" for name, text in client.log_in(APPLICATION).items())
         self.socket = socket.create_connection(
             (client.node.address, client.node.port), client.timeout_seconds
         )
         # Only with `Connection: close` does the gateway go on reading requests after it has begun to answer.
-        head = (
-            "POST /v3/watch HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
-        )
-        self.socket.sendall(head.encode())
+        head = "POST /v3/watch HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n"
+        self.socket.sendall(f"{head}{credentials}\r\n".encode())
         self.send({"create_request": {"key": encode_value(key), "start_revision": position + 1}})
         self.is_created, self.unread = False, b""
 
@@ -329,6 +397,7 @@ class Renewal:
 
     def renew(self, client):
         own = Client()
+        own.authentication = client.authentication
         own.open(client.node)
         with contextlib.suppress(Exception):
             while not self.ended.wait(client.lease_seconds / 4):

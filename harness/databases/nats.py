@@ -4,7 +4,7 @@ import json
 
 import nats
 from nats.js.api import KeyValueConfig, StorageType
-from nats.js.errors import KeyNotFoundError, KeyWrongLastSequenceError
+from nats.js.errors import BucketNotFoundError, KeyNotFoundError, KeyWrongLastSequenceError
 
 import sunder
 
@@ -96,9 +96,12 @@ class Nats(sunder.Database):
         copies = min(5, len(cluster.nodes))
         # Creating the bucket fails until enough nodes have joined. If an earlier bucket was lost, the new one is empty,
         # so reads will show the loss.
-        await client.stream.create_key_value(
-            KeyValueConfig("sunder", replicas=copies, history=self.history, storage=StorageType.FILE)
-        )
+        try:
+            await client.values()
+        except BucketNotFoundError:
+            await client.stream.create_key_value(
+                KeyValueConfig("sunder", replicas=copies, history=self.history, storage=StorageType.FILE)
+            )
         return True
 
 

@@ -113,7 +113,10 @@ class Client(sunder.Client):
         self.db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
 
     def leader(self):
-        return not self.db.execute("SELECT pg_is_in_recovery()").fetchone()[0]
+        # A replica serves no client, so it shows in this way that it has joined the cluster.
+        primary = "SELECT sender_host FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+        is_replica, source = self.db.execute(f"SELECT pg_is_in_recovery(), ({primary})").fetchone()
+        return source or not is_replica
 
     def digest(self):
         # No position: the log also grows without clients, and the primary's may end in the middle of a record.
