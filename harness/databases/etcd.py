@@ -282,10 +282,11 @@ class Client(sunder.Client):
         return revision, f"hash {answer.get(2, 0):08x} (compacted up to {compacted})"
 
     def ask(self, path, request):
-        user = APPLICATION if path.startswith(("kv/", "lease/", "lock/")) else ADMINISTRATOR
+        is_ordinary = path.startswith(("kv/", "lease/", "lock/")) and path != "kv/compaction"
+        user = APPLICATION if is_ordinary else ADMINISTRATOR
         try:
             return self.post(path, request, self.credentials.get(user, {}))
-        except Refused as problem:
+        except (Refused, RuntimeError) as problem:
             if not any(text in str(problem) for text in NOT_LOGGED_IN):
                 raise
         return self.post(path, request, self.log_in(user))

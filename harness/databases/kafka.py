@@ -48,6 +48,7 @@ class Kafka(sunder.Database):
     index_interval_bytes = sunder.option(
         "bytes of records between two entries of the index", 4096, varies=(4,)
     )
+    replicas_min = sunder.option("fewest replicas that the maintenance gives a partition", 3, varies=(1, 2))
     snapshot_bytes = sunder.option("bytes of metadata between two snapshots", 20_971_520, varies=(512, 8192))
 
     def command(self, node, nodes):
@@ -65,7 +66,7 @@ class Kafka(sunder.Database):
     @sunder.maintenance
     def elect_preferred_leaders(self, cluster, node):
         admin = administer(node)
-        errors = admin.elect_leaders(ElectionType.PREFERRED, request_timeout=10).result(15)
+        errors = admin.elect_leaders(ElectionType.PREFERRED).result(15)
         return any(error is None for error in errors.values())
 
     @sunder.maintenance
@@ -76,10 +77,14 @@ class Kafka(sunder.Database):
 
     @sunder.maintenance
     def move_partition(self, cluster, node):
-        """Gives the first partition the node and its successors as replicas."""
+        """Gives the first partitions the node and its successors as replicas, each partition another number of them."""
         brokers = sorted(map(number, cluster.members))
         first = brokers.index(number(node))
-        self.reassign(cluster, {"partition0": [*brokers[first:], *brokers[:first]][:3]})
+        order = [*brokers[first:], *brokers[:first]]
+        # A node that leaves the cluster must not have the only copy.
+        counts = range(3 if "membership" in self.test.families else self.replicas_min, 4)
+        moved = range(min(3, self.test.keys))
+        self.reassign(cluster, {f"partition{i}": order[: counts[(first + i) % len(counts)]] for i in moved})
 
     def leave(self, cluster, node):
         self.share(cluster)

@@ -21,6 +21,7 @@ class Nats(sunder.Database):
     sync_interval = sunder.option(
         "how often NATS syncs its files; needs version 2.10 or later", "2m", "always"
     )
+    replicas_min = sunder.option("fewest replicas that the maintenance gives the bucket", 5, varies=(1, 3))
     history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))
 
     def command(self, node, nodes):
@@ -54,6 +55,16 @@ class Nats(sunder.Database):
         await manage(
             client, "STREAM.UPDATE.KV_sunder", config | {"description": f"changed through {node.name}"}
         )
+
+    @sunder.maintenance
+    async def change_replicas(self, cluster, node):
+        """Takes replicas from the bucket, or gives them back."""
+        client, usual = await cluster.connect(node), min(5, len(cluster.nodes))
+        config = (await manage(client, "STREAM.INFO.KV_sunder"))["config"]
+        # A node that leaves the cluster must not have the only copy.
+        fewer = usual if "membership" in self.test.families else min(usual, self.replicas_min)
+        wanted = fewer if config["num_replicas"] == usual else usual
+        await manage(client, "STREAM.UPDATE.KV_sunder", config | {"num_replicas": wanted})
 
     @sunder.maintenance
     async def create_and_drop(self, cluster, node):
