@@ -38,9 +38,9 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
         attempts = group_attempts(result.history)
         for name in list_targets(make_test(drawn)):
             found[f"{OPERATION}: {name}"] = any(each.has_worked for each in attempts.get(name, ()))
-    for verdict in result.checks:
-        struck = verdict.evidence.get("families", {}).get(POINT, {}) if verdict.checker == "faults" else {}
-        found |= {f"{POINT}: {name}": True for name in struck.get("points", ())}
+    for faults in (verdict.evidence for verdict in result.checks if verdict.checker == "faults"):
+        points = faults.get("families", {}).get(POINT, {}).get("points", ())
+        found |= {f"{POINT}: {name}": True for name in points}
     options = options_of_system(drawn.system) or {}
     for name, values in list_choices(asked).items():
         used = getattr(drawn, name) if name in SIZES else dict(drawn.options).get(name, options[name].default)

@@ -76,10 +76,9 @@ class Administrator:
 
     async def begin(self, request: Custom) -> Evidence:
         """Begins an operation on the node of the request. Raises Unsupported if that is not possible now."""
-        if not request.nodes:
-            raise Unsupported("the cluster has no such node")
-        if len(request.nodes) > 1:
-            raise Unsupported("an operation runs on one node: name only one")
+        if len(request.nodes) != 1:
+            many = "an operation runs on one node: name only one"
+            raise Unsupported(many if request.nodes else "the cluster has no such node")
         values, began_ns = dict(request.values), self._world.now_ns()
         name, node = str(values.get("operation")), self._cluster.node(request.nodes[0])
         if name not in self._operations:
