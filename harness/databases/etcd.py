@@ -79,13 +79,16 @@ class Etcd(sunder.Database):
                 f" --{flag} {self.chosen[name]}" for name, flag in TUNING.items() if name in self.chosen
             )
             + CATCH_UP.format(self.catch_up_entries) * ("catch_up_entries" in self.chosen)
-            + " --bcrypt-cost 4" * self.chosen_client.authentication
+            + " --bcrypt-cost 4" * self.has_users()
         )
 
+    def has_users(self):
+        return getattr(self.chosen_client, "authentication", False)  # a derived class may have another client
+
     def set_up(self, cluster):
-        client = cluster.connect()
-        if not client.authentication:
+        if not self.has_users():
             return
+        client = cluster.connect()
         everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
         for name in (ADMINISTRATOR, APPLICATION):
             for path, request in (("user", {"name": name, "password": name}), ("role", {"name": name})):
