@@ -20,6 +20,14 @@ parts:
     defaults: {time: 10s, nemesis_interval: 2s, rate: 50}
     seeds: 50 new
 
+  # A few flipped bits while nodes check their disks, and nodes that leave while they hold hints.
+  - workloads: register
+    settings:
+      - {nemesis: [rot, kill], options: {anti_entropy_rebuild: 0.3}}
+      - {nemesis: [membership, partition], spares: 2, options: {read_repair: "off", anti_entropy: false}}
+    defaults: {time: 10s, nemesis_interval: 2s, rate: 50, keys: 100}
+    seeds: 100 new
+
   # Planted bugs test the tests. If no seed finds one of them, the night is red, because its valid jobs then prove little.
   # At least three of four seeds find each of these bugs.
   - mutants: [hint-pop-first, no-dots, w-one-short, merkle-keys-only, rebuild-from-memory, serve-before-transfer]

@@ -188,7 +188,8 @@ def _proof(history: History) -> Proof:
 def _shows_standbys(history: History, formed: Formed, later: list[Formed]) -> bool:
     """Whether nodes that refuse reads belong to the cluster: they name its leader, or one of them has taken over."""
     served = {op.node for op in history.client if op.type == "ok"} | {each.writer for each in later}
-    return {*formed.following} >= {*formed.standbys} or not served.isdisjoint(formed.standbys)
+    following = {node for each in (formed, *later) for node in each.following}  # a standby may start slowly
+    return following >= {*formed.standbys} or not served.isdisjoint(formed.standbys)
 
 
 def _by_workload(history: History) -> tuple[list[str], list[str]]:

@@ -120,6 +120,16 @@ def test_nodes_that_answer_nothing_have_not_shown_that_they_joined(seen: dict[st
     assert found.startswith(reason) and bool(found) == bool(reason)
 
 
+def test_a_standby_that_starts_slowly_may_name_its_leader_at_the_end() -> None:
+    first = {"writer": "n1", "saw": ["n1"], "standbys": ["n2", "n3"]}
+    events = [
+        Op(PROBE, kind, "formation", value=seen)
+        for seen in (first, {**first, "following": ["n2", "n3"]})
+        for kind in ("invoke", "ok")
+    ]
+    assert Formation().check(History(Header(nodes=NODES), events)).reason == ""
+
+
 def test_after_a_failover_other_nodes_may_refuse_requests_but_not_more_of_them() -> None:
     before = Formed("n1", ("n1", "n2"), standbys=("n3",), read_only={"n2": "replica"})
     assert not Formed("n3", ("n2", "n3"), standbys=("n1",), read_only={"n2": "replica"}).decline(before)
