@@ -161,12 +161,21 @@ def test_a_plan_cuts_the_power_at_points_only_if_the_run_has_power_losses() -> N
 
 def test_half_of_the_choices_prefer_rare_points_and_few_choose_a_library() -> None:
     catalog = Catalog()
-    catalog.add_round({"rare": "db"})
+    usual = {**{f"hot{i}": "db" for i in range(9)}, "library": "other"}
     for _ in range(30):
-        catalog.add_round({**{f"hot{i}": "db" for i in range(9)}, "library": "other"})
+        catalog.add_round(usual)
+    catalog.add_round({**usual, "rare": "db"})
     first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
     assert 500 < first["rare"] < 600  # all of one half, and a tenth of the other
     assert all(first[f"hot{i}"] > 25 > first["library"] for i in range(9))
+
+
+def test_points_of_the_latest_round_are_preferred() -> None:
+    catalog = Catalog()
+    catalog.add_round({"earlier": ""})
+    catalog.add_round({"latest": ""})
+    first = Counter(catalog.choose(Draws(1), number)[0] for number in range(1000))
+    assert 750 < first["latest"] < 850
 
 
 @pytest.mark.parametrize(
