@@ -29,6 +29,10 @@ class Cassandra(sunder.Database):
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
     nemesis_interval_seconds = 20.0  # Cassandra's nodes start slowly
     restart_seconds = 120.0
+    segment_mb = sunder.option("size of a segment of the commit log", 32, varies=(1,))
+    flush_ms = sunder.option(
+        "time after which a table is written to a file; 0 means never", 0, varies=(1000,)
+    )
 
     def command(self, node, nodes):
         soon = "-Dcassandra.ring_delay_ms=2000 -Dcassandra.skip_wait_for_gossip_to_settle=0"
@@ -46,6 +50,7 @@ class Cassandra(sunder.Database):
         token = nodes.index(node) * 2**64 // len(nodes) - 2**63
         seeds = f'class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{{seeds: "{nodes[0].address}"}}]'
         own = f"listen_address: {node.address}\nrpc_address: {node.address}\n"
+        own += f"commitlog_segment_size: {self.segment_mb}MiB\n"
         # A node that joins chooses its own token, and copies the data of the others.
         own += "" if self.joins else f"initial_token: '{token}'\nauto_bootstrap: false\n"
         return {"cassandra.yaml": f"{SETTINGS}{own}seed_provider: [{{{seeds}}}]\n"}
@@ -77,7 +82,8 @@ class Cassandra(sunder.Database):
         ask = partial(cluster.connect().session.execute, timeout=60)  # schema changes can be slow
         copies = f"{{'class': 'SimpleStrategy', 'replication_factor': {min(3, len(cluster.nodes))}}}"
         ask(f"CREATE KEYSPACE IF NOT EXISTS sunder WITH replication = {copies}")
-        ask("CREATE TABLE IF NOT EXISTS sunder.registers (k text PRIMARY KEY, v text)")
+        flushes = f"memtable_flush_period_in_ms = {self.flush_ms}"
+        ask(f"CREATE TABLE IF NOT EXISTS sunder.registers (k text PRIMARY KEY, v text) WITH {flushes}")
 
 
 def remove(cluster, node):

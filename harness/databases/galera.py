@@ -14,7 +14,7 @@ innodb_autoinc_lock_mode=2
 innodb_log_file_size=16M
 wsrep_on=ON
 wsrep_provider=/usr/lib/galera/libgalera_smm.so
-wsrep_provider_options='gcache.size=16M'
+wsrep_provider_options='gcache.size={cache_mb}M'
 wsrep_sync_wait=1
 """
 
@@ -51,6 +51,7 @@ class Galera(sunder.Database):
     }
     # If Galera loses its majority, it recovers only after all nodes have been connected for some time.
     nemesis_interval_seconds = 30.0
+    cache_mb = sunder.option("writes that a node keeps for nodes that lag behind", 16, varies=(1,))
 
     def command(self, node, nodes):
         if node.name != "n1":
@@ -61,7 +62,7 @@ class Galera(sunder.Database):
     def files(self, node, nodes):
         members = ",".join(each.address for each in nodes)
         own = f"datadir={self.data}\nwsrep_node_address={node.address}\nwsrep_node_incoming_address={node.address}:{node.port}\nwsrep_cluster_address=gcomm://{members}\n"
-        return {"galera.cnf": SETTINGS + own}
+        return {"galera.cnf": SETTINGS.format(cache_mb=self.cache_mb) + own}
 
     def leave(self, cluster, node):
         cluster.stop(node)  # the others then forget it
@@ -103,6 +104,10 @@ class Client(sunder.Client):
     @sunder.maintenance
     def flush_tables(self):
         self.ask("FLUSH TABLES")
+
+    def digest(self):
+        [[count, checksum]] = self.ask("SELECT COUNT(*), BIT_XOR(CRC32(CONCAT(k, '=', v))) FROM sunder.sums")
+        return f"checksum {checksum:08x} of {count} rows"
 
     def add(self, key, amount):
         self.db.begin()

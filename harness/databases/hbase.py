@@ -9,6 +9,7 @@ from hbasedriver.exceptions.RemoteException import RemoteException, TableExistsE
 from hbasedriver.meta_server import MetaRsConnection
 from hbasedriver.operations import Get, Put
 from hbasedriver.operations.column_family_builder import ColumnFamilyDescriptorBuilder
+from hbasedriver.protobuf_py.Admin_pb2 import CompactRegionRequest, FlushRegionRequest
 from hbasedriver.protobuf_py.Client_pb2 import MutationProto
 from hbasedriver.protobuf_py.HBase_pb2 import CompareType
 from hbasedriver.protobuf_py.Registry_pb2 import GetMetaRegionLocationsRequest, GetMetaRegionLocationsResponse
@@ -48,6 +49,8 @@ hbase.balancer.tablesOnMaster.systemTablesOnly true
 hbase.min.version.move.system.tables 9
 hbase.regionserver.info.port -1
 hbase.master.maxclockskew 300000
+hbase.regionserver.logroll.period ROLL_MS
+hbase.regionserver.flush.per.changes FLUSH_CHANGES
 zookeeper.session.timeout 10000"""
 
 LOG = """log4j.rootLogger=WARN,A
@@ -96,6 +99,8 @@ class Hbase(sunder.Database):
     start_seconds = 400.0
     restart_seconds = 120.0
     last_read_seconds = 240.0
+    roll_ms = sunder.option("age at which a region server begins a new log", 3_600_000, varies=(5000,))
+    flush_changes = sunder.option("changes after which a region writes a file", 30_000_000, varies=(50,))
 
     def command(self, node, nodes):
         hdfs, hbase = "java -Xmx256m org.apache.hadoop.hdfs.server", "java -Xmx256m org.apache.hadoop.hbase"
@@ -117,13 +122,22 @@ class Hbase(sunder.Database):
         # With more DataNodes than copies, HDFS can continue immediately after one DataNode has failed.
         copies = max(2, min(3, len(nodes) - 2))
         values = {"FIRST": nodes[0].address, "DATA": self.data, "COPIES": str(copies)}
-        settings = re.sub("FIRST|DATA|COPIES", lambda found: values[found[0]], SETTINGS)
+        values |= {"ROLL_MS": str(self.roll_ms), "FLUSH_CHANGES": str(self.flush_changes)}
+        settings = re.sub("|".join(values), lambda found: values[found[0]], SETTINGS)
         xml = re.sub("(.+) (.+)", r"<property><name>\1</name><value>\2</value></property>", settings)
         sites = {
             f"{part}-site.xml": f"<configuration>{xml}</configuration>" for part in ("core", "hdfs", "hbase")
         }
         web = {f"webapps/{part}/empty": "" for part in ("hdfs", "datanode")}
         return {**sites, **web, "log4j.properties": LOG}
+
+    @sunder.maintenance
+    def flush(self, cluster, node):
+        administer(cluster.connect(node), "FlushRegion", FlushRegionRequest())
+
+    @sunder.maintenance
+    def compact(self, cluster, node):
+        administer(cluster.connect(node), "CompactRegion", CompactRegionRequest(major=True))
 
     def formed(self, cluster):
         return True  # do not wait for a leader, because there is none before `set_up` creates the table
@@ -139,6 +153,17 @@ class Hbase(sunder.Database):
                 )
             # Close this connection, because the driver leaves it open.
             database.cluster_connection.registry.zk.stop()
+
+
+def administer(client, method, request):
+    """Sends a request to the regions of the first key of each workload."""
+    for key in ("k0", "set"):
+        region, server = client.region(key), RsConnection()
+        request.region.type, request.region.value = request.region.REGION_NAME, region.region_encoded
+        server.service_name = "AdminService"
+        server.connect(region.host, region.port, client.timeout_seconds)
+        with server.conn:
+            server.send_request(request, method)
 
 
 def relay_port(address):

@@ -120,9 +120,8 @@ class Client(sunder.Client):
 
     def digest(self):
         # No position: the log also grows without clients, and the primary's may end in the middle of a record.
-        return self.db.execute("SELECT md5(string_agg(k || '=' || v, ';' ORDER BY k)) FROM lists").fetchone()[
-            0
-        ]
+        whole = "SELECT md5(string_agg(k || '=' || v, ';' ORDER BY k)) FROM lists"
+        return self.db.execute(whole).fetchone()[0]
 
     def txn(self, steps):
         with self.db.transaction():

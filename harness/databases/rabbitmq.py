@@ -13,6 +13,8 @@ class Rabbitmq(sunder.Database):
     port = 5672
     expected_exits = (sunder.ExpectedExit("disk-full", "enospc"),)
     guarantees = {"queue": {"delivery": "at-least-once"}}
+    log_bytes = sunder.option("size at which the Raft log moves into segments", 536_870_912, varies=(65_536,))
+    segment_entries = sunder.option("entries in a segment of the Raft log", 4096, varies=(64,))
 
     def command(self, node, nodes):
         return "exec /usr/lib/rabbitmq/bin/rabbitmq-server"
@@ -33,11 +35,22 @@ class Rabbitmq(sunder.Database):
             f"cluster_formation.classic_config.nodes.{i} = rabbit@{each.address}\n"
             for i, each in enumerate(nodes, 1)
         )
-        return {"rabbitmq.conf": f"loopback_users = none\ncluster_partition_handling = ignore\n{peers}"}
+        tuning = (
+            f"raft.wal_max_size_bytes = {self.log_bytes}\nraft.segment_max_entries = {self.segment_entries}\n"
+        )
+        return {
+            "rabbitmq.conf": f"loopback_users = none\ncluster_partition_handling = ignore\n{tuning}{peers}"
+        }
 
     @sunder.maintenance
     def rebalance(self, cluster, node):
         control(cluster, "rabbitmq-queues", "rebalance", "quorum")
+
+    @sunder.maintenance
+    def create_and_drop(self, cluster, node):
+        client, name = cluster.connect(node), f"scratch-{node.name}"
+        client.enqueue(name, 1)
+        client.channel.queue_delete(name)
 
     def leave(self, cluster, node):
         cluster.stop(node)  # RabbitMQ forgets only nodes that do not run

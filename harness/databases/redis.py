@@ -4,6 +4,8 @@ Each node also runs a sentinel. If most sentinels cannot reach the primary, they
 still acknowledge writes, but loses them later.
 """
 
+import zlib
+
 import redis
 from redis.backoff import NoBackoff
 from redis.exceptions import BusyLoadingError, MasterDownError, OutOfMemoryError, ReadOnlyError
@@ -72,6 +74,12 @@ class Client(sunder.Client):
     @sunder.maintenance
     def save_snapshot(self):
         self.db.bgsave()
+
+    def digest(self):
+        # `DEBUG DIGEST` is turned off by default. The limit keeps this quick after a large `--preload`.
+        keys = sorted(self.db.keys())
+        some = keys[:1000]
+        return f"hash {zlib.crc32(repr([some, some and self.db.mget(some)]).encode()):08x} ({len(keys)} keys)"
 
     def read(self, key):
         # Redis treats GETEX as a write, so replicas refuse it and only a primary answers.

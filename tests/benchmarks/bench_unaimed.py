@@ -94,7 +94,7 @@ BUGS = (
     Bug("etcd #17780", "the revision decreases", (OLD, MIDDLE), f"watch/stale-position {CRASH} !digests !one-node",
         "a crash must strike inside a compaction, while the last write was a delete"),
     Bug("etcd #18089", "a compaction drops a delete from a watch", (OLD, MIDDLE), "delete-missing !digests !progress_requests"),
-    Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW,), "digests audit_lag"),
+    Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW, CONTROL), "digests audit_lag"),
     Bug("etcd #19179", "a watch misses a delete after a compaction and a restart", (NEW,), "delete-missing !digests",
         "a compaction must end at a delete, and the member must restart before the next one"),
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested !digests",
