@@ -123,8 +123,9 @@ class Kafka(sunder.Database):
         """Begins to move topics to other replicas."""
         parts = [{"topic": name, "partition": 0, "replicas": replicas} for name, replicas in wanted.items()]
         plan = json.dumps({"version": 1, "partitions": parts})
-        cluster.write(cluster.members[0], "/tmp/plan.json", plan.encode())
-        execute = ("--reassignment-json-file", "/tmp/plan.json", "--execute")
+        file = f"/tmp/plan{time.monotonic_ns()}.json"
+        cluster.write(cluster.members[0], file, plan.encode())
+        execute = ("--reassignment-json-file", file, "--execute", "--additional")
         self.tool(cluster, "reassign.ReassignPartitionsCommand", *execute)
 
     def tool(self, cluster, name, *words):

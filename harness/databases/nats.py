@@ -63,8 +63,11 @@ class Nats(sunder.Database):
         config = (await manage(client, "STREAM.INFO.KV_sunder"))["config"]
         # A node that leaves the cluster must not have the only copy.
         fewer = usual if "membership" in self.test.families else min(usual, self.replicas_min)
+        if fewer == usual:
+            return False
         wanted = fewer if config["num_replicas"] == usual else usual
         await manage(client, "STREAM.UPDATE.KV_sunder", config | {"num_replicas": wanted})
+        return True
 
     @sunder.maintenance
     async def create_and_drop(self, cluster, node):

@@ -28,9 +28,9 @@ postgresql:
   authentication: {{superuser: {{username: postgres}}, replication: {{username: postgres}}}}
   parameters:
     unix_socket_directories: /tmp
-    shared_buffers: {shared_buffers}
-    max_wal_size: {max_wal_size}
-    autovacuum_naptime: {autovacuum_naptime}
+    shared_buffers: {shared_buffers_mb}MB
+    max_wal_size: {max_wal_mb}MB
+    autovacuum_naptime: {autovacuum_ms}ms
 """
 
 
@@ -44,9 +44,9 @@ class Patroni(sunder.Database):
     nemesis_interval_seconds = 30.0  # Patroni replaces a dead primary after 20 s
     guarantees = {"append": "serializable"}
     synchronous_mode = sunder.option("each commit waits for a replica", True)
-    shared_buffers = sunder.option("memory for pages", "32MB", varies=("1MB",))
-    max_wal_size = sunder.option("size of the log at which a checkpoint begins", "1GB", varies=("32MB",))
-    autovacuum_naptime = sunder.option("time between two looks for dead rows", "1min", varies=("1s",))
+    shared_buffers_mb = sunder.option("memory for pages", 32, varies=(1,))
+    max_wal_mb = sunder.option("size of the log at which a checkpoint begins", 1024, varies=(32,))
+    autovacuum_ms = sunder.option("time between two looks for dead rows", 60_000, varies=(1000,))
 
     def command(self, node, nodes):
         coordinator = etcd.Etcd()
@@ -57,9 +57,7 @@ class Patroni(sunder.Database):
 
     def files(self, node, nodes):
         chosen = {"data": self.data, "synchronous_mode": str(self.synchronous_mode).lower()}
-        chosen |= {
-            name: getattr(self, name) for name in ("shared_buffers", "max_wal_size", "autovacuum_naptime")
-        }
+        chosen |= {name: getattr(self, name) for name in ("shared_buffers_mb", "max_wal_mb", "autovacuum_ms")}
         return {"patroni.yaml": SETTINGS.format(node=node, **chosen)}
 
     @sunder.maintenance

@@ -38,7 +38,10 @@ def shrink(settings: Settings, shrunk: Shrunk, until: float) -> tuple[Settings, 
         for attempt in range(times):
             if time.monotonic() > until:
                 return settings, shrunk
-            result = run_settings(fewer, rounds.repeat_schedule(aim(schedule, fewer.world), fewer.world))
+            try:
+                result = run_settings(fewer, rounds.repeat_schedule(aim(schedule, fewer.world), fewer.world))
+            except KeyboardInterrupt:
+                return settings, replace(shrunk, interrupted=True)
             shrunk = replace(shrunk, attempts=shrunk.attempts + 1)
             if shrunk.failure[:2] in {failure[:2] for failure in result.failures}:
                 rate = confidence.Rate() if test.world.deterministic else confidence.Rate(1, attempt + 1)

@@ -216,6 +216,12 @@ def test_a_watchful_nemesis_strikes_soon_after_clients_are_served(run: Any, warm
     assert sunder.replay(result).history.events[-1].time == result.history.events[-1].time
 
 
+def test_a_watchful_nemesis_does_not_wait_for_a_rate_that_the_database_cannot_reach() -> None:
+    slow = {"workload": "lock", "hold": "5s", "concurrency": 3, "rate": 300}
+    result = sunder.run(nemesis="kill", pace="watchful", time="12s", seed=1, **slow)
+    assert result.history.nemesis[0].invoke.time < 6_000_000_000
+
+
 def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
     actions = list_actions(run(nemesis="kill", pace="watchful", nodes=3, time="60s", rate=20))
     steps = [(each.f, len(each.value["nodes"])) for each in actions]

@@ -9,7 +9,7 @@ from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
-from sunder.history.generator import Generator, any_of, as_long_as, time_limit, without_faults
+from sunder.history.generator import NEVER, Generator, any_of, as_long_as, time_limit, without_faults
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 from sunder.nemeses.watchful import follow_bursts
 
@@ -25,6 +25,9 @@ LATENESS_NS_MAX = 750_000_000
 SERVED_SECONDS = 0.5
 SERVED_MIN, SERVED_MAX = 5, 100
 """A watchful nemesis strikes when the operations of SERVED_SECONDS have succeeded, but within these limits."""
+
+SLOW_NS = 1_000_000_000
+"""A database may be slower than the planned rate. So this long after the first success, SERVED_MIN operations suffice."""
 
 
 class Load:
@@ -120,13 +123,17 @@ class Load:
 
         Reads alone do not count. Nor do writes alone: each kind of operation must get half of its usual share.
         """
-        recorder = self._session.recorder
+        recorder, now_ns = self._session.recorder, self._session.world.now_ns
         before, writes = recorder.served.copy(), recorder.writes
-        needed = min(max(SERVED_MIN, self._test.rate * SERVED_SECONDS), SERVED_MAX)
-        shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
+        planned = min(max(SERVED_MIN, self._test.rate * SERVED_SECONDS), SERVED_MAX)
+        began_ns = NEVER
 
         def is_served() -> bool:
+            nonlocal began_ns
             since = recorder.served - before
+            began_ns = min(began_ns, now_ns()) if since else NEVER
+            needed = planned if now_ns() - began_ns < SLOW_NS else SERVED_MIN
+            shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
             has_written = recorder.writes > writes or not writes
             return since.total() >= needed and has_written and all(since[f] >= n for f, n in shares.items())
 
