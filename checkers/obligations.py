@@ -64,6 +64,9 @@ KINDS = {
     "fault": ("faults", "faults of the family {} hit the database, and last until they are healed"),
     "heal": ("faults", "faults of the family {} end when they are healed"),
     "property": ("properties", "the property {} holds whenever it is evaluated"),
+    "effects": ("api", "the answers that are compared show the effects of writes"),
+    "pairs": ("api", "every operation answers, and every pair of them runs at once"),
+    "difference": ("api", "the reference answers the same, but {}"),
     "load": ("availability", "enough operations succeed, during the faults and after them"),
 }
 """The obligations that are not named after a checker, each with the checker that proves it and with its claim."""
@@ -106,6 +109,8 @@ def proved_by(checker: str, header: Header) -> list[str]:
             return [f"log:{node}" for node in header.nodes]
         case "properties":
             return [f"property:{name}" for name in _properties(header.guarantees.get(checker))] or [checker]
+        case "api":
+            return ["api", "effects", "pairs"]
         case "faults":
             return [*_of_faults(header)] or [checker]
         case "outages" if not header.families:

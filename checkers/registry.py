@@ -22,6 +22,7 @@ FOLDERS = {
     "dynamo": "siblings convergence durability invariants",
     "collections": "set_full cart counter queue partitioned_log unique_ids",
     "transactions": "bank write_skew",
+    "api": "api",
     "health": "availability outages logs crashes properties formation digests preload faults restore",
 }
 """The checkers in each folder."""
@@ -56,6 +57,7 @@ WHERE_GUARANTEED = (
     "lock",
     "write_skew",
     "unique_ids",
+    "api",
     "invariants",
 )
 """The expensive checkers. They run only on request, or if the history declares their guarantee."""
@@ -96,6 +98,7 @@ GUARANTEES = {
     "lock": "at most one client holds a lock",
     "write_skew": "only one of two conflicting transactions succeeds",
     "unique_ids": "no id is generated twice",
+    "api": "concurrent calls answer as they would one after another",
     "invariants": "the invariants inside the store hold at every step",
     "availability": "every key can be read once the faults are over",
     "outages": "clients are served again soon after each fault",
@@ -174,7 +177,7 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""
         name = verdict.checker
-        of_clients = name in GUARANTEES and name not in (*OF_EVERY_SYSTEM, "convergence", "invariants")
+        of_clients = name in GUARANTEES and name not in (*OF_EVERY_SYSTEM, "convergence", "invariants", "api")
         found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
         return partial(_judge_part, name) if found else None
 

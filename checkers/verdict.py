@@ -74,6 +74,8 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     """The obligation that this anomaly breaks, such as `node:n1`. Empty for the obligation with the checker's name."""
     trace: tuple[str, ...] = ()
     """The lines of a node's log that show the anomaly, such as a stack trace."""
+    table: tuple[tuple[str, ...], ...] = ()
+    """Rows of text that explain the anomaly better than its operations do. The first row has the titles."""
     origin: str = ""
     """Names the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
 

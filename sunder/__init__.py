@@ -39,6 +39,12 @@ if TYPE_CHECKING:
     from sunder.harness.common.errors import UsageError as UsageError
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
+    from sunder.harness.core.api.arguments import KEY as KEY
+    from sunder.harness.core.api.arguments import NAMESPACE as NAMESPACE
+    from sunder.harness.core.api.arguments import VALUE as VALUE
+    from sunder.harness.core.api.arguments import earlier as earlier
+    from sunder.harness.core.api.botocore import botocore_operations as botocore_operations
+    from sunder.harness.core.api.operations import operation as operation
     from sunder.harness.core.aspects.administration import Administration as Administration
     from sunder.harness.core.aspects.behavior import Behavior as Behavior
     from sunder.harness.core.aspects.deployment import Deployment as Deployment
@@ -95,6 +101,9 @@ PUBLIC = {
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
+    "harness.core.api.arguments": ("KEY", "NAMESPACE", "VALUE", "earlier"),
+    "harness.core.api.botocore": ("botocore_operations",),
+    "harness.core.api.operations": ("operation",),
     "harness.core.aspects.administration": ("Administration",),
     "harness.core.aspects.behavior": ("Behavior",),
     "harness.core.aspects.deployment": ("Deployment",),

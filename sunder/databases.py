@@ -3,11 +3,20 @@
 A database is loaded when it is first used, because it may need a driver.
 """
 
+from importlib import import_module
+from typing import Any
+
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core.database import Database
+
+APIS = ("EtcdApi", "RedisApi", "S3Api")
+"""Clients for the workload `api` that work with every compatible server."""
 
 
-def __getattr__(name: str) -> type[Database]:
+def __getattr__(name: str) -> Any:
+    if name in APIS:
+        return getattr(
+            import_module(f"sunder.harness.databases.apis.{name.removesuffix('Api').lower()}"), name
+        )
     if name[:1].isupper() and name.lower() in DATABASES:
         return DATABASES[name.lower()]
     raise AttributeError(f"sunder has no database {name!r}: `sunder run --list` shows all of them")

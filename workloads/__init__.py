@@ -1,5 +1,6 @@
 """Workloads: what clients ask of a system, and which checkers judge the answers."""
 
+from sunder.workloads.api import api as API
 from sunder.workloads.bank import bank as BANK
 from sunder.workloads.cart import cart as CART
 from sunder.workloads.cas_register import cas_register as CAS_REGISTER
@@ -38,6 +39,7 @@ WORKLOADS = Workloads(
         LOG,
         LOCK,
         WATCH,
+        API,
     )
 )
 """All workloads by name, in the order in which `sunder run --list` shows them."""

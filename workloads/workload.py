@@ -24,6 +24,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Whether clients can keep a watch open."""
     streams_deletes: bool = False
     """Whether they can also delete keys. Their streams then deliver the deletes."""
+    signatures: tuple[Any, ...] = ()
+    """For the workload `api`, the `Signature` of each operation that the client marks."""
 
 
 class Workload(Protocol):

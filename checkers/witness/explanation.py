@@ -1,7 +1,7 @@
 """Describes the witness of an anomaly in words: the few operations that prove it, and what each of them shows."""
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, cast
 
 from sunder.checkers.observations import find_home_replicas
@@ -248,11 +248,22 @@ class WitnessText:
         return f"{why} (context, not part of the proof)" if op.index in self.anomaly.context else why
 
 
+def _table_lines(table: Sequence[Sequence[str]]) -> list[str]:
+    """Writes each call with its answer below it, because answers are too long for columns."""
+    lines: list[str] = []
+    for part, call, answer, other in table[1:]:
+        lines += [f"{part:<8} {call} -> {answer}"]
+        lines += [f"{'':10} {table[0][-1]}: {other}"] * (other != "the same")
+    return lines
+
+
 def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> list[str]:
     """Returns the witness as lines for a terminal.
 
     With `proof`, the lines also say how the operations are related.
     """
+    if anomaly.table:
+        return _table_lines(anomaly.table)
     text = WitnessText(history, anomaly)
     rows = [
         (f"{op.index:>6}", f"{op.invoke.time / 1e9:.3f} s", client_name(op), text.describe(op))

@@ -57,7 +57,7 @@ class Examination:
 
         Also finds out how the operations are related.
         """
-        if not anomaly.witness:
+        if not anomaly.witness or anomaly.table:  # a case of the workload `api` is a single operation
             return anomaly
         self._examined += 1
         if self._examined > LARGE_MAX and self._source.history.large:

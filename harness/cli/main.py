@@ -28,6 +28,7 @@ COMMANDS = {
     "capsule": ("export", "Pack a run into one file that you can send."),
     "export": ("export", "Write a history in the format of another tool."),
     "compare": ("compare", "Compare databases under the same faults."),
+    "diff": ("diff", "Compare the answers of a database with those of a reference."),
     "campaign": ("campaign", "Run many configurations with many seeds."),
     "bugs": ("bugs", "List the open bugs of a campaign, and assign or mute them."),
     "serve": ("serve", "Browse runs and campaigns in a web browser."),

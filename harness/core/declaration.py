@@ -13,9 +13,10 @@ from sunder.checkers.models import MODELS
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
+from sunder.harness.core.api.operations import is_operation
 from sunder.harness.core.client import METHODS, Client, check_attributes, has_leader
 from sunder.harness.core.maintenance import Operation, find_operations
-from sunder.workloads import WORKLOADS
+from sunder.workloads import API, WORKLOADS
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.workload import Workload
 
@@ -40,8 +41,10 @@ class _FromClient:
         found = [
             name
             for name, workload in WORKLOADS.items()
-            if (needed := methods_of(workload)) and all(hasattr(client, method) for method in needed)
+            if (needed := methods_of(workload))
+            and all(hasattr(client, method) and not is_operation(client, method) for method in needed)
         ]
+        found += [API.name] * any(is_operation(client, name) for name in dir(client))
         # The first workload is the default: the user's own model, or `register`.
         found.sort(key=lambda name: (name not in MODELS, owner.lacks_guarantee(name), name != "register"))
         return tuple(found)
@@ -210,7 +213,7 @@ def methods_of(workload: Workload) -> tuple[str, ...]:
     """Returns the methods that a client needs for a workload. Empty if its methods do not show whether it can run it."""
     if workload.name in NEEDED:
         return NEEDED[workload.name]
-    if isinstance(workload, StoreWorkload):
+    if isinstance(workload, StoreWorkload) or workload.name == API.name:
         return ()
     asked = cast("Mapping[str, Any]", getattr(workload, "values", {}))
     if workload.name in MODELS:

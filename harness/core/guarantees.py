@@ -13,6 +13,7 @@ from sunder.checkers.guarantees import (
     GUARANTEE_TYPES,
     HAVE_CONSISTENCY,
     SESSION_KINDS,
+    ApiGuarantee,
     CrashGuarantee,
     ExpectedExit,
 )
@@ -21,10 +22,12 @@ from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.harness.common.errors import duration_seconds
+from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.properties import properties_of
 from sunder.history.op import BACKUP
 from sunder.nemeses.fault import FAMILIES, FAMILY
+from sunder.workloads import API
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Workload
 
@@ -88,6 +91,8 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
         kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
+    if workload.name == API.name:
+        return found | {"api": describe_api(database, one_node=_uses_one_node(database))}
     if workload.name in MODELS:
         return found | {"linearizability": {"model": workload.name}}
     if workload.name in REGISTERS and not isinstance(database.levels().get(workload.name), dict | bool):
@@ -97,6 +102,37 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     if workload.name == "set" and database.levels().keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
+
+
+def describe_api(database: Database, *, one_node: bool = False) -> dict[str, Any]:
+    """Returns the guarantee for the checker `api`. Raises ValueError if the marked methods cannot show anything."""
+    marked = find_signatures(database.client_type())
+    reads = tuple(each.name for each in marked if each.reads)
+    if not reads:
+        raise ValueError("mark a method that returns the data with `@sunder.operation(reads=True)`")
+    if not any(each.concurrent and not each.reads for each in marked):
+        raise ValueError("mark a method that changes the data with `@sunder.operation`")
+    sequential = tuple(each.name for each in marked if not each.concurrent)
+    return msgspec.to_builtins(ApiGuarantee(tuple(each.name for each in marked), reads, sequential, one_node))
+
+
+def _uses_one_node(database: Database) -> bool:
+    """Whether each case of the workload `api` must stay on one node. Raises ValueError if the class does not say so."""
+    levels, choice = (
+        database.levels(),
+        'write `guarantees = {"api": "linearizable"}`, or "one node" to keep each case on one node',
+    )
+    is_weak = (
+        takes(database.client_type(), "write", "context")
+        or levels.get("register", "linearizable") != "linearizable"
+    )
+    if "api" not in levels and is_weak and database.test.world.nodes > 1:
+        raise ValueError(
+            f"serial orders can judge calls through different nodes only if they are linearizable: {choice}"
+        )
+    if (level := levels.get("api", "linearizable")) not in ("linearizable", "one node"):
+        raise ValueError(f"{level!r} is unknown: {choice}")
+    return level == "one node"
 
 
 def _list_needed_operations(workload: Workload) -> list[str]:

@@ -17,6 +17,7 @@ from sunder.harness.core.phases.load import Load
 from sunder.harness.core.phases.observation import Observation, record_formation, record_formation_again
 from sunder.harness.core.phases.preload import preload, read_preloaded
 from sunder.harness.core.phases.recovery import recover
+from sunder.harness.core.phases.serial_runs import SerialRuns
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session, open_session
 from sunder.harness.core.test import Test
@@ -52,9 +53,11 @@ async def run_phases(session: Session) -> None:
     """Runs all phases of a test. An error in one of them ends the run, but the history is kept."""
     load = Load(session)
     observation = Observation(session, load)  # records the state of the nodes in the background
+    serial_runs = SerialRuns(session)  # the specification for the workload `api`
     async with session.running_nodes():
         await preload(session)
         await record_first_digest(session)
+        await serial_runs.run_samples()
 
         # Clients send operations, and the nemesis injects the planned faults. Even now, the guarantees must hold.
         session.recorder.begin("safety")
@@ -81,6 +84,7 @@ async def run_phases(session: Session) -> None:
         await compare_digests(session)
         for part in session.parts():
             await read_final_state(part, new_key)
+        await serial_runs.explain_cases()
         await read_restored_markers(session)
         await read_preloaded(session)
         await record_formation_again(session)

@@ -3,7 +3,8 @@
 import asyncio
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Any, cast
 
@@ -18,12 +19,15 @@ from sunder.history.generator import draws, sequence
 from sunder.history.op import UNCHANGED, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
-from sunder.workloads import WORKLOADS
+from sunder.workloads import API, WORKLOADS
+from sunder.workloads.api import draw_serial_case
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.workload import Options, Workload
 
 OPERATIONS = 40
 """The number of operations of each workload."""
+
+CASES_PER_OPERATION = 5
 
 
 class Wrong(Exception):
@@ -53,6 +57,10 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
         workload = WORKLOADS[name]
         cluster.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
         try:
+            if name == API.name:
+                _ok(tell, f"{name}: {await try_operations(cluster, node)}", began)
+                working.append(name)
+                continue
             connection = cluster.open_connection(name, node, "0")
             await perform(
                 connection, workload, cluster.test.workload_options, system.guarantees_by_checker(workload)
@@ -139,6 +147,26 @@ async def perform(
     for verdict in check_all(journal.read_journal(kept.bytes()), workload.checkers):
         if verdict.fails:
             raise Wrong(f"{verdict.reason}")
+
+
+async def try_operations(cluster: Cluster, node: str) -> str:
+    """Calls each operation of the workload `api` a few times, and counts them. Raises Wrong if one never answers."""
+    test = replace(cluster.test, workload=API)
+    if problem := next(iter(test.database.problems()), None):
+        return f"not tried, because {problem}"
+    test.database.guarantees_by_checker(API)
+    signatures, answered, errors = test.workload_options.signatures, set[str](), dict[str, str]()
+    with closing(cluster.open_caller(node, "try")) as caller:
+        for number in range(CASES_PER_OPERATION * len(signatures)):
+            case = draw_serial_case(signatures, draws(1), number)
+            run = caller.begin(case, f"t{number}")
+            for i, call in enumerate(case.calls):
+                answer = await run.call(i, caller.lane(0))
+                answered |= {call.method} if answer.type == "ok" else set()
+                errors[call.method] = str(answer.value)
+    for method in sorted(errors.keys() - answered):
+        raise Wrong(f"{method} never returned an answer: {errors[method]}")
+    return f"{len(signatures)} operations"
 
 
 async def _check_new_key(connection: DriverConnection, guaranteed: object, *, compares: bool) -> None:

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Protocol, cast
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
@@ -18,6 +19,7 @@ from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault
+from sunder.workloads import API
 from sunder.workloads.workload import Options, Workload
 
 
@@ -152,6 +154,7 @@ class Test:
             n=replicas,
             hold_seconds=self.hold_seconds,
             streams=streams,
+            signatures=find_signatures(client) if self.workload.name == API.name else (),
             streams_deletes=streams and has_method(client, "delete"),
         )
 
@@ -174,4 +177,4 @@ class Test:
     @property
     def ends_with_clients(self) -> bool:
         """Whether the run ends as soon as the clients have finished. In a simulation, the later phases cost little."""
-        return self.lean and not self.world.simulated
+        return self.lean and not self.world.simulated and self.workload.name != API.name

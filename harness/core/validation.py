@@ -13,7 +13,7 @@ from sunder.harness.core.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
-from sunder.workloads import WORKLOADS
+from sunder.workloads import API, WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.several import Several, overlap, parts_of
 from sunder.workloads.workload import Options
@@ -35,6 +35,12 @@ def _of_workload(test: Test) -> Iterator[str]:
     database, workload = test.database, test.workload
     if isinstance(workload, Several) and (both := overlap(workload, Options(keys=test.keys))):
         yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
+    if isinstance(workload, Several) and API.name in (part.name for part in workload.parts):
+        yield "the workload api needs a run of its own: leave out the other workloads"
+    if workload.name == API.name and API.name not in database.workloads:
+        yield f"the client of {database.name} marks no operations: add `@sunder.operation` to its methods (see `sunder docs api-workload`)"
+    if workload.name == API.name and (BACKUP in test.families or database.client_type().load is not None):
+        yield "the workload api chooses its own calls, and no restore may undo them: leave out backup, and the client's `load`"
     # A database that keeps siblings can run every workload that only reads and writes keys.
     keeps_siblings = takes(database.client_type(), "write", "context")
     is_listed = {part.name for part in parts_of(workload)} <= {*database.workloads}

@@ -7,9 +7,11 @@ import threading
 import time
 from base64 import b64decode, b64encode
 from http.client import HTTPConnection
+from importlib.util import find_spec
 
 import sunder
 from sunder.harness.databases import _grpc
+from sunder.harness.databases.apis.etcd import EtcdApi
 
 CERTAIN = (3, 7, 12, 16)
 """The gRPC codes after which a write certainly had no effect. After any other error, the write may still take
@@ -84,6 +86,14 @@ class Etcd(sunder.Database):
 
     def has_users(self):
         return getattr(self.chosen_client, "authentication", False)  # a derived class may have another client
+
+    def problems(self):
+        if self.test.workload.name != "api":
+            return
+        if not all(map(find_spec, ("grpc", "google"))):
+            yield "the workload api needs a library for gRPC: run `pip install sunder-db[etcd]`"
+        if self.has_users():
+            yield "the clients of the workload api do not log in: leave out the option authentication"
 
     def set_up(self, cluster):
         if not self.has_users():
@@ -195,11 +205,10 @@ class Refused(Exception):
     """etcd has refused the request."""
 
 
-class Client(sunder.Client):
-    """Uses etcd's HTTP gateway, which understands JSON."""
+class Client(EtcdApi):
+    """Uses etcd's HTTP gateway, which understands JSON. Only the workload `api` needs a library for gRPC."""
 
     definite = (Refused,)
-    timeout_seconds = 2.0  # longer than an election
     reads = sunder.option(
         "nodes that must agree on a read: a majority, or only the one that is asked", "quorum", "local"
     )

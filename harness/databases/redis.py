@@ -6,12 +6,8 @@ still acknowledge writes, but loses them later.
 
 import zlib
 
-import redis
-from redis.backoff import NoBackoff
-from redis.exceptions import BusyLoadingError, MasterDownError, OutOfMemoryError, ReadOnlyError
-from redis.retry import Retry
-
 import sunder
+from sunder.harness.databases.apis.redis import RedisApi
 
 CHANGE = """if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[1], ARGV[2])
@@ -50,15 +46,8 @@ class Redis(sunder.Database):
         return super().formed(cluster) and all(known in cluster.run(node, *ask) for node in cluster.nodes)
 
 
-class Client(sunder.Client):
-    definite = (ReadOnlyError, BusyLoadingError, MasterDownError, OutOfMemoryError)
-    timeout_seconds = 1.0
+class Client(RedisApi):
     follow_leader = "half"  # the other clients stay on their nodes, to test the answers of a replaced primary
-
-    def open(self, node):
-        once = Retry(NoBackoff(), 0)  # do not retry, because a repeated write could take effect twice
-        self.db = redis.Redis(node.address, node.port, socket_timeout=self.timeout_seconds, retry=once)
-        self.db.ping()
 
     def leader(self):
         # A replica serves no client, so it shows in this way that it has joined the cluster.

@@ -11,9 +11,12 @@ import msgspec
 from sunder.checkers.guarantees import also_read
 from sunder.checkers.models import MODELS
 from sunder.harness.common.options import Help, Option, options_of, struct_of
+from sunder.harness.core.api.arguments import earlier
+from sunder.harness.core.api.operations import operation
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
+from sunder.harness.core.guarantees import describe_api
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
@@ -37,6 +40,7 @@ NEEDS: dict[str, tuple[str, ...]] = {
     "partitioned_log": ("strict-serializable",),
     "watch": ("strict-serializable",),
     "lock": ("snapshot", "repeatable-read", "serializable", "strict-serializable"),
+    "api": ("strict-serializable",),
     "write_skew": ("repeatable-read", "serializable", "strict-serializable"),
 }
 """The isolation levels at which txdb guarantees what each checker tests."""
@@ -88,6 +92,37 @@ class TxdbClient(Client):
 
     async def cas(self, key: str, old: str | None, new: str) -> None:
         await self.perform("cas", key, [old, new])
+
+    # The workload `api`
+
+    @operation
+    async def store(self, key: str, value: str) -> Any:
+        return await self.perform("put", key, value)
+
+    @operation(old=earlier("store", of="store") | None)
+    async def replace(self, key: str, old: str | None, value: str) -> Any:
+        return await self.perform("cas", key, [old, value])
+
+    @operation(amount=[1, 2, -1])
+    async def increment(self, key: str, amount: int) -> Any:
+        return await self.perform("add", f"{key}/sum", amount)
+
+    @operation
+    async def push(self, key: str, value: str) -> Any:
+        return await self.perform("enqueue", f"{key}/queue", value)
+
+    @operation
+    async def pop(self, key: str) -> Any:
+        return await self.perform("dequeue", f"{key}/queue", None)
+
+    @operation(reads=True)
+    async def look(self, key: str) -> Any:
+        steps = await self.perform("txn", "", [["r", name, None] for name in (key, f"{key}/sum")])
+        return {"value": steps[0][2], "sum": steps[1][2]}
+
+    @operation(reads=True, after=[0, 0, 1, 2])
+    async def list_changes(self, key: str, after: int) -> Any:
+        return await self.perform("watch", key, after)
 
 
 class Txdb(Database, Simulated):
@@ -157,4 +192,6 @@ class Txdb(Database, Simulated):
             **{checker: True for checker, levels in NEEDS.items() if level in levels},
         }
         judging = workload.checkers
+        if "api" in guarantees and "api" in judging:
+            guarantees["api"] = describe_api(self)
         return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}

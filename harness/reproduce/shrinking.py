@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.api.cases import CASE, Case, list_smaller_cases
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
@@ -196,7 +197,10 @@ class Minimiser:
         _fewer(lambda: select(self.best), lambda gone: self._try(without(self.best, gone), step))
 
     def _simple(self) -> None:
-        """Simplifies the schedule: removes links and nodes from faults, and resets options that tune the database."""
+        """Simplifies the schedule: removes calls from cases, links and nodes from faults, and resets tuning options."""
+        for number in range(len(self.best.ops)):
+            while any(self._try(each, "a call") for each in _with_fewer_calls(self.best, number)):
+                pass
         for number in range(len(self.best.faults)):
             for field in ("blocked", "links", "nodes"):
                 self._narrow(number, field)
@@ -296,6 +300,16 @@ def part(
         end=min(max(e.time for e in (*ops, *faults)) + GUESS_END_NS, schedule.end),
     )
     return pacing.reconnect_events(fewer, schedule)
+
+
+def _with_fewer_calls(schedule: Schedule, number: int) -> Iterator[Schedule]:
+    """Yields the schedule with smaller versions of an operation, if this is a case of the workload `api`."""
+    op = schedule.ops[number]
+    for case in list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True)) if op.f == CASE else ():
+        smaller = msgspec.structs.replace(op, value=msgspec.to_builtins(case, str_keys=True))
+        yield msgspec.structs.replace(
+            schedule, ops=(*schedule.ops[:number], smaller, *schedule.ops[number + 1 :])
+        )
 
 
 def _with_tuning(schedule: Schedule, values: Mapping[str, Any]) -> Schedule:

@@ -63,7 +63,7 @@ class Recording:
     def begin(cls, settings: Settings, *, repeats: str = "", campaign: str = "") -> Recording:
         """Creates the folder, and writes the settings and the environment, so that an interrupted run can still be read.
 
-        If this run repeats another one, `repeats` is `replay` or `small`. The folder's name then contains this word.
+        If this run repeats another one, `repeats` is `replay`, `small` or `diff`. The folder's name then contains this word.
         `campaign` is the folder of the run's campaign, if any. Raises UsageError if the folder cannot be written.
         """
         assert settings.seed is not None, settings

@@ -5,7 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
+from sunder.checkers.api.cases import CASE, Case
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
@@ -121,6 +123,8 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
 
 def words(event: TimedOp | TimedFault, nodes: Sequence[str]) -> str:
     """Describes an operation or fault of a schedule in words."""
+    if isinstance(event, TimedOp) and event.f == CASE:
+        return f"client {event.thread}: {msgspec.convert(event.value, Case, str_keys=True)}"
     if isinstance(event, TimedOp):
         parts = (event.f, event.key, event.value)
         return f"client {event.thread}: {' '.join(str(part) for part in parts if part is not None)}"

@@ -8,14 +8,18 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from contextvars import ContextVar
-from functools import partial
+from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
+from sunder.checkers.guarantees import ApiGuarantee
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.api.caller import Caller, CaseRun
 from sunder.harness.core.client import Client, Node, has_leader, has_method
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.formation import Formation
@@ -25,6 +29,7 @@ from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import NodeControl, RunningWorld
 from sunder.history.op import READER
+from sunder.workloads import API
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.several import parts_of
 
@@ -73,6 +78,8 @@ class Cluster:
         self.formation = Formation(self)
         self.membership = Members(self)
         self.streams = Streams()
+        self.cases: dict[str, tuple[CaseRun, str]] = {}
+        """The cases of the workload `api` that got answers, each with the node of its client."""
         self._drained: dict[Any, list[Any]] = {}
         self._understood = set[str]()
         self._has_begun = False
@@ -138,13 +145,15 @@ class Cluster:
 
     # Connections
 
-    def open_connection(self, workload: str, node: str, process: str) -> DriverConnection:
+    def open_connection(self, workload: str, node: str, process: str, lane: int = 0) -> DriverConnection:
         """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
         test, share = self.test, self.client.follow_leader
         find: Callable[[str], Node] = self.node
         # After an operation without an answer, the client continues under a new process number, but with the same node.
         number = int(process) % test.concurrency if process.isdecimal() else None
-        if process.startswith(f"{READER}-"):
+        if workload == API.name and share != "none":
+            share = "all"  # other nodes refuse writes, and their reads may be stale
+        elif process.startswith(f"{READER}-"):
             share = "none"
         elif test.world.has_service:
             share, find = "none", self.service
@@ -153,7 +162,7 @@ class Cluster:
             node = self.world.nodes[number % len(self.world.nodes)]
         # A worker has a connection for each of its workloads, and each connection needs a number of its own.
         workloads = [part.name for part in parts_of(test.workload)]
-        first = test.concurrency * (workloads.index(workload) if workload in workloads else 0)
+        first = test.concurrency * (lane + (workloads.index(workload) if workload in workloads else 0))
         connect = partial(
             DriverConnection,
             self.client if number is None else self.world.host(self.client),
@@ -169,6 +178,15 @@ class Cluster:
         has_streams = workload == "watch" and has_method(self.client, "stream")
         watcher = self.streams.get_watcher(number, node, connect) if has_streams else None
         return connect(number=first + number, watcher=watcher)
+
+    def open_caller(self, node: str, process: str) -> Caller:
+        """Returns the connection of a process in the workload `api`, which uses several nodes."""
+        return Caller(self, node, lambda node, lane: self.open_connection(API.name, node, process, lane))
+
+    @cached_property
+    def api_guarantee(self) -> ApiGuarantee:
+        declared = self.database.guarantees_by_checker(API).get("api")
+        return msgspec.convert(declared if isinstance(declared, dict) else {}, ApiGuarantee)
 
     def connection_to(
         self, choose: Callable[[Node | None], Node | None], workload: str = ""

@@ -148,6 +148,19 @@ class DriverConnection:
             raise
         return about.read(name, answer)
 
+    async def call(self, method: str, arguments: dict[str, Any]) -> Any:
+        """Returns what an operation of the workload `api` returns. Raises UsageError if the client's code is wrong."""
+        try:
+            answer = await self._ask(method, **arguments)
+        except Indefinite as problem:
+            if (
+                method not in self._understood
+            ):  # otherwise, an unexpected answer of the database may be the cause
+                self._check_code(method, problem)
+            raise
+        self._understood.add(method)
+        return answer
+
     async def perform(self, f: str, key: Any, value: Any) -> Any:
         arguments = [key, *(each for each in (value,) if each is not None)]
         if self._workload in MODELS:  # the user's model defines these operations and their results
@@ -270,7 +283,7 @@ class DriverConnection:
             self._understood.add(method)
         return answer
 
-    async def _ask(self, method: str, *arguments: Any, **keywords: Any) -> Any:
+    async def _ask(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
         client = await self._open_client()
         client.hold_seconds = self.hold_ns / 1e9
@@ -413,7 +426,7 @@ class DriverConnection:
         except TimeoutError:
             raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
 
-    async def _run(self, function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+    async def _run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         if inspect.iscoroutinefunction(function):
             called = function(*arguments, **keywords)
         else:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.api.operations import is_operation
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
@@ -58,7 +59,9 @@ ONE_KEY = ("cas-register", "counter", "watch")
 def methods(cluster: Cluster) -> Iterator[Method]:
     """Yields the ways in which this client may be able to write a marker, the most likely one first."""
     names = [part.name for part in parts_of(cluster.test.workload)]
-    has_register = all(hasattr(cluster.client, each) for each in ("read", "write"))
+    has_register = all(
+        hasattr(cluster.client, each) and not is_operation(cluster.client, each) for each in ("read", "write")
+    )
     for name in names:
         if cluster.test.keys == 1 and (name in ONE_KEY or name in MODELS):
             return

@@ -6,6 +6,8 @@ from urllib.parse import quote
 
 import msgspec
 
+from sunder.harness.core.api.arguments import earlier
+from sunder.harness.core.api.operations import operation
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.databases.dynamo.probe import BUCKET
@@ -27,6 +29,8 @@ class DynamoClient(Client):
     timeout_seconds = 0  # each request has its own time limit
     indefinite = ()
 
+    n: int = 3
+    """The number of replicas of each key."""
     value_bytes: int = 0
     """The minimum size of written values. Shorter values are padded with spaces."""
     returnbody: bool = True
@@ -59,6 +63,22 @@ class DynamoClient(Client):
         self, key: str, context: str | None, w: int | None = None, pw: int | None = None
     ) -> Siblings | None:
         return await self._change("DELETE", key, b"", context, _query(w=w, pw=pw))
+
+    # The workload `api`. Majorities of the home replicas overlap, so a read sees every write that has ended. A read may
+    # see only a part of the writes that go on, so it is never part of a burst.
+
+    @operation(context=earlier("context", of="look"))
+    async def store(self, key: str, value: str, context: str | None = None) -> None:
+        await self.write(key, value, context, pw=self.n // 2 + 1)
+
+    @operation(context=earlier("context", of="look"))
+    async def remove(self, key: str, context: str) -> None:
+        await self.delete(key, context, pw=self.n // 2 + 1)
+
+    @operation(reads=True, concurrent=False)
+    async def look(self, key: str) -> dict[str, object]:
+        found = await self.read(key, pr=self.n // 2 + 1)
+        return {"values": sorted(map(str, found.values)), "context": found.context if found.values else None}
 
     async def _change(
         self, method: str, key: str, body: bytes, context: str | None, query: str

@@ -17,6 +17,7 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DAMAGES
+from sunder.harness.core.guarantees import describe_api
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
@@ -57,7 +58,7 @@ class Dynamo(Database, Simulated):
 
     client = DynamoClient
     inspector = DynamoInspector
-    workloads = ("cart", "set", "register", "sessions", "deletes")
+    workloads = ("cart", "set", "register", "sessions", "deletes", "api")
     port = HTTP_PORT
     health_path = "/ping"
     metrics_path = "/metrics"
@@ -187,6 +188,8 @@ class Dynamo(Database, Simulated):
 
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
         o, test, families = self.settings, self.test, set(self.test.families)
+        if workload.name == "api":
+            return {"api": describe_api(self)} if o.mode == "siblings" and families <= KEEP_DISKS else {}
         guaranteed: dict[str, Any] = {}
         if o.mode == "siblings":
             guaranteed |= {

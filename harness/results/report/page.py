@@ -14,7 +14,7 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage
 from sunder.harness.results.next_steps import Step
-from sunder.harness.results.report import agreement, client_operations, costs, sections
+from sunder.harness.results.report import agreement, api, client_operations, costs, sections
 from sunder.harness.results.report.charts import fault_spans, metrics
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
@@ -82,6 +82,7 @@ def render(
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             agreement.chart(time) if (time := agreement.read_agreement(verdicts)) else None,
         ),
+        "API": api.describe_api(verdicts),
         "Obligations": sections.obligations(result.obligations),
         "Checkers": sections.checkers(verdicts),
         "Setup": sections.setup(history.header, environment),

@@ -73,7 +73,13 @@ def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) ->
     name = f"a{position + 1}"
     operations = run.witness(anomaly)
     inside: list[Content] = [el("p", "This anomaly names no operations of the history.", class_="hint")]
-    if operations:
+    if anomaly.table:
+        titles = [title.capitalize() or "When" for title in anomaly.table[0]]
+        inside = [
+            table(dict(zip(titles, row, strict=False)) for row in anomaly.table[1:]),
+            el("a", "Show it on the timeline", href=f"#timeline&anomaly={position + 1}"),
+        ]
+    elif operations:
         teller = run.text(anomaly)
         cycle = cycle_diagram.draw_cycle(anomaly, run.by_line, name)
         diagram = cycle or join(

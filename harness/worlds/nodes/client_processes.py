@@ -171,7 +171,7 @@ class _Remote(Client):
             self._pipe.close()
             self.processes.forget_process(self.number, self._pid)
 
-    def call(self, method: str, *arguments: Any, **keywords: Any) -> Any:
+    def call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the user's client."""
         try:
             attributes = {"hold_seconds": self.hold_seconds}
@@ -197,7 +197,7 @@ class _Remote(Client):
 
 def _remote(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(original)
-    def method(client: _Remote, *arguments: Any, **keywords: Any) -> Any:
+    def method(client: _Remote, /, *arguments: Any, **keywords: Any) -> Any:
         return client.call(name, *arguments, **keywords)
 
     return method

@@ -1,0 +1,171 @@
+"""The serial runs of the workload `api`: a few before the faults, and after the heal those that its cases need.
+
+A case usually needs one, because the order of its answers shows which order to try first. Only a case that this does not
+explain gets all other orders, and then repetitions that teach which fields vary (checkers/api/variation.py).
+"""
+
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import closing
+from itertools import count
+
+import msgspec
+
+from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Serial, SerialRun
+from sunder.checkers.api.differences import list_differences
+from sunder.checkers.api.serial import Seen, Specification
+from sunder.harness.core.api.caller import Caller
+from sunder.harness.core.phases.observation import report_progress
+from sunder.harness.core.phases.recovery import RETRY_NS
+from sunder.harness.core.session import Session
+from sunder.history.op import READER, Op
+from sunder.workloads.api import draw_serial_case
+
+SAMPLES_MIN, SAMPLES_MAX = 12, 60
+"""The limits for the number of cases that show what varies. Within them, each operation gets one."""
+
+ATTEMPTS_MAX = 3
+REFUTED_MAX = 6
+"""The run stops looking after this many anomalies."""
+
+TIME_FACTOR, TIME_NS_MIN = 6, 180_000_000_000
+"""The serial runs may take this many times as long as the clients ran."""
+
+
+class SerialRuns:
+    """Does nothing unless the workload is `api`."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        test = session.test
+        signatures = test.workload_options.signatures
+        number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX) if signatures else 0
+        self._samples = [draw_serial_case(signatures, session.draw, i) for i in range(number)]
+        self._known = Specification()
+        self._callers: dict[str, Caller] = {}
+        self._turns = count()
+        self._is_shared = test.concurrency > 1 or bool(test.families)
+        """Whether others use the database during a case. The fields that they change must be learned too."""
+        self._end_ns = 0
+
+    async def run_samples(self) -> None:
+        """Runs the samples, and their reads alone. A field that differs after the faults, such as a term, then shows."""
+        self._begin()
+        with closing(self):
+            for case in self._samples:
+                if not await self._run(case, range(len(case.calls))):
+                    break
+                await self._run(case, case.in_reads)
+
+    async def explain_cases(self) -> None:
+        """Repeats the reads of each case, and then looks for the serial order that explains its answers."""
+        if not self._samples:
+            return
+        self._begin()
+        with closing(self):
+            cases = [each async for each in self._reread()]
+            self._begin()
+            for case in [*self._samples, *(each.case for each in cases if each.case.reference)]:
+                self._known.add(case)
+                for _ in range(2 - len(self._known.list_runs(case).get(tuple(range(len(case.calls))), ()))):
+                    is_repeated = tuple(range(len(case.calls))) in self._known.list_runs(case)
+                    await self._run(case, range(len(case.calls)), "disturbed" if is_repeated else "quiet")
+            await self._slow_down_differences([each.case for each in cases if each.case.reference])
+            # What later cases teach may change the judgment of earlier ones.
+            while await self._explain(cases):
+                pass
+
+    async def _reread(self) -> AsyncIterator[Seen]:
+        session, nodes = self._session, self._session.world.nodes
+        absent, recorder = await session.world.absent(), session.recorder
+        present = [node for node in nodes if node not in absent] or nodes
+        invokers = {node: session.invoker(READER, node) for node in nodes}
+        end_ns = session.world.now_ns() + int(session.database.last_read_seconds * 1e9)
+        for key, (run, own) in session.cluster.cases.items():
+            later: Answers = {}
+            for attempt in count():
+                node = (
+                    own
+                    if session.cluster.api_guarantee.one_node
+                    else present[next(self._turns) % len(present)]
+                )
+                asked = recorder.invoke(Op(READER, "invoke", REREAD, key, node=node, meta={"final": True}))
+                done = recorder.complete(await invokers[node].invoke(asked, recorder))
+                if done.type == "ok":
+                    later = msgspec.convert(done.value, Answers, str_keys=True)
+                    end_ns = session.world.now_ns() + int(session.database.last_read_seconds * 1e9)
+                    break
+                if session.world.now_ns() > end_ns and attempt >= len(present):
+                    return  # the database is down, which the checker `availability` reports
+                await session.world.sleep(RETRY_NS)
+            report_progress(session)
+            yield Seen(run.case, run.answers, later)
+        for each in invokers.values():
+            each.close()
+
+    async def _explain(self, cases: Sequence[Seen]) -> bool:
+        """Makes the serial runs that these cases lack. Returns whether it has learned anything."""
+        known, refuted = self._known, list[set[str]]()
+        before = known.variation
+        for seen in cases:
+            methods = {call.method for call in seen.case.burst}
+            if len(refuted) >= REFUTED_MAX:
+                break
+            while (nearest := known.find_nearest(seen)) is None or nearest.differences:
+                if known.is_refuted(seen, nearest):
+                    refuted.append(methods)
+                    break
+                if (order := known.find_untried_order(seen)) is not None:
+                    pace = "quiet"
+                elif nearest is not None and not any(each <= methods for each in refuted):
+                    order, pace = nearest.run.order, "slow" if known.list_paces(seen.case) else "disturbed"
+                else:
+                    break  # it is probably a known anomaly again
+                is_exhausted = pace != "quiet" and "slow" in known.list_paces(seen.case)
+                if is_exhausted or not await self._run(seen.case, order, pace):
+                    break
+        return known.variation is not before and not refuted
+
+    async def _slow_down_differences(self, cases: Sequence[Case]) -> None:
+        """Repeats one case slowly for each value that differs from the reference, because it may only be a time."""
+        smallest: dict[str, Case] = {}
+        for case in sorted(cases, key=lambda each: len(each.calls)):
+            for own in self._known.list_runs(case).get(case.reference[0].order, [])[:1]:
+                for kind in self._list_kinds(case, own):
+                    smallest.setdefault(kind, case)
+        for kind, case in smallest.items():
+            own = self._known.list_runs(case)[case.reference[0].order][0]
+            if "slow" not in self._known.list_paces(case) and kind in self._list_kinds(case, own):
+                await self._run(case, own.order, "slow")
+
+    def _list_kinds(self, case: Case, own: SerialRun) -> Iterator[str]:
+        return (
+            kind for kind, _ in list_differences(case, own, self._known.variation) if kind.endswith(" value")
+        )
+
+    async def _run(self, case: Case, order: Sequence[int], pace: str = "quiet") -> bool:
+        """Makes and records one serial run. Returns False if the database does not answer, or if the time is over."""
+        session = self._session
+        for _ in range(ATTEMPTS_MAX * len(session.world.nodes)):
+            if session.world.now_ns() > self._end_ns:
+                return False
+            node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
+            if node not in self._callers:
+                self._callers[node] = session.cluster.open_caller(node, SERIAL)
+            disturbed = self._is_shared and pace != "quiet"
+            if run := await self._callers[node].run_serially(case, order, pace, disturbed=disturbed):
+                self._known.add(case, [run])
+                recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
+                session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
+                report_progress(session)
+                return True
+            await session.world.sleep(RETRY_NS)
+        self._end_ns = 0
+        return False
+
+    def _begin(self) -> None:
+        test = self._session.test
+        self._end_ns = self._session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
+
+    def close(self) -> None:
+        while self._callers:
+            self._callers.popitem()[1].close()

@@ -1,0 +1,125 @@
+"""The operations of S3 on objects, their tags, versions and parts. Their arguments come from botocore's description."""
+
+from contextlib import suppress
+from functools import cache
+from typing import Literal, TypedDict
+
+import botocore.session
+from botocore.config import Config
+from botocore.exceptions import ClientError, ParamValidationError
+
+import sunder
+
+BUCKET = "sunder"
+
+CONFLICTS = ("ConditionalRequestConflict", "OperationAborted", "SlowDown")
+"""The errors with which S3 may refuse any request that meets another one."""
+
+ETag = sunder.earlier("ETag", of="put_object")
+
+
+class Tag(TypedDict):
+    Key: Literal["a", "b"]
+    Value: sunder.VALUE
+
+
+class Part(TypedDict):
+    PartNumber: Literal[1]
+    ETag: sunder.earlier("ETag", of="upload_part")
+
+
+@cache
+def open_session():
+    return botocore.session.get_session()
+
+
+@sunder.botocore_operations(
+    "s3",
+    (
+        *("PutObject", "GetObject", "HeadObject", "CopyObject", "DeleteObject", "DeleteObjects"),
+        *(
+            "PutObjectTagging",
+            "GetObjectTagging",
+            "DeleteObjectTagging",
+            "ListObjectsV2",
+            "ListObjectVersions",
+        ),
+        *("CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"),
+    ),
+    arguments={
+        "Key": sunder.KEY,
+        "Body": sunder.VALUE,
+        "Prefix": sunder.NAMESPACE,
+        "StartAfter": sunder.KEY,
+        "KeyMarker": sunder.earlier("NextKeyMarker"),
+        "VersionIdMarker": sunder.earlier("NextVersionIdMarker"),
+        "ContinuationToken": sunder.earlier("NextContinuationToken"),
+        "MaxKeys": Literal[0, 1, 1, 2],
+        "IfMatch": ETag,
+        "IfNoneMatch": ETag,
+        **dict.fromkeys(("PutObject.IfNoneMatch", "CopyObject.IfNoneMatch"), Literal["*"]),
+        "CompleteMultipartUpload.IfNoneMatch": Literal["*"],
+        "VersionId": sunder.earlier("VersionId"),
+        "Range": Literal["bytes=0-0", "bytes=1-", "bytes=-1", "bytes=9-"],
+        "Metadata": dict[Literal["a", "b"], sunder.VALUE],
+        "TagSet": tuple[Tag],
+        "Objects": tuple[TypedDict("Named", {"Key": sunder.KEY})],  # S3 deletes several objects one by one
+        "CopySource": sunder.earlier("source", of="put_source"),
+        "UploadId": sunder.earlier("UploadId", of="create_multipart_upload"),
+        "UploadPart.PartNumber": Literal[1],
+        "CompleteMultipartUpload.MultipartUpload": TypedDict("Upload", {"Parts": tuple[Part]}),
+    },
+    # These need more than a plain bucket, or must fit the body.
+    leave_out="Bucket|ACL|.*Checksum.*|.*Encryption|BucketKeyEnabled|ObjectLock.*|Bypass.*|RequestPayer|StorageClass|"
+    "OptionalObjectAttributes|ContentLength|WriteOffsetBytes|MpuObjectSize|IfMatchSize|PartNumber",
+    sequential=("ListObjectsV2", "ListObjectVersions"),  # a list is no snapshot
+)
+class S3Api(sunder.Client):
+    """A client for any server with the API of S3. It needs the Python package botocore, and creates the bucket `sunder`."""
+
+    access_key = sunder.option("the id of the access key", "sunder")
+    secret_key = sunder.option("the secret of the access key", "sunder-secret")
+    versions = sunder.option("the bucket keeps old versions", False, varies=(True,))
+
+    def open(self, node):
+        once = Config(
+            retries={"total_max_attempts": 1},
+            connect_timeout=self.timeout_seconds,
+            read_timeout=self.timeout_seconds,
+            s3={"addressing_style": "path"},
+            response_checksum_validation="when_required",
+        )
+        keys = {"aws_access_key_id": self.access_key, "aws_secret_access_key": self.secret_key}
+        address = f"http://{node.address}:{node.port}"
+        self.s3 = open_session().create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
+        try:
+            self.s3.head_bucket(Bucket=BUCKET)
+        except ClientError:
+            with suppress(self.s3.exceptions.BucketAlreadyOwnedByYou, self.s3.exceptions.BucketAlreadyExists):
+                self.s3.create_bucket(Bucket=BUCKET)
+        if self.versions and self.s3.get_bucket_versioning(Bucket=BUCKET).get("Status") != "Enabled":
+            self.s3.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+
+    def send_request(self, name, arguments):
+        try:
+            answer = getattr(self.s3, name)(Bucket=BUCKET, **arguments)
+        except ParamValidationError as problem:
+            raise sunder.Definite(str(problem)) from None
+        except ClientError as problem:
+            code, status = (
+                problem.response["Error"]["Code"],
+                problem.response["ResponseMetadata"]["HTTPStatusCode"],
+            )
+            if code in CONFLICTS:
+                raise sunder.Definite(code) from None
+            if status < 500 or code == "NotImplemented":
+                return {"error": code}
+            raise
+        del answer["ResponseMetadata"]
+        return answer | ({"Body": answer["Body"].read()} if "Body" in answer else {})
+
+    @sunder.operation(concurrent=False)
+    def put_source(self, namespace, value):
+        """Writes the object that copies read. S3 copies in two steps, so no burst may change it."""
+        self.send_request("put_object", {"Key": f"{namespace}source", "Body": value})
+        return {"source": f"{BUCKET}/{namespace}source"}
