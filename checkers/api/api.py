@@ -72,7 +72,7 @@ class Api:
         proofs = [
             _prove_orders(known, len(explained), len(tested) - len(explained) - len(anomalies)),
             _prove_effects(known),
-            _prove_coverage(declared, tested, explained),
+            _prove_coverage(declared, tested),
         ]
         unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
         evidence = {
@@ -87,8 +87,8 @@ class Api:
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
         not_judged = [
-            loose and f"{_name_some(loose)}, which vary between equal runs",
-            unpaired and f"{_name_some(unpaired)}, because one of them always failed",
+            loose and f"{_name_some(loose)}, because equal runs differ there",
+            unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
             "calls through different nodes, because only one node is guaranteed" * declared.one_node,
         ]
         anomalies += [example for _, example in kinds.values()]
@@ -266,14 +266,7 @@ def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof
 
 def _prove_effects(known: Specification) -> Proof:
     """A database that ignores all writes agrees with itself. So do answers in which everything is masked."""
-    shown: set[str] = set()
-    for case in known.cases.values():
-        runs = known.list_runs(case)
-        for empty in runs.get(tuple(case.in_reads), [])[:1]:
-            for [full, *_] in runs.values():
-                shown |= {
-                    leaf.field[0] for leaf in known.variation.compare(case, empty.answers, full.answers)
-                }
+    shown = {method for case in known.cases.values() for method in known.list_effects(case)}
     if shown:
         return mark_met("effects", f"writes changed what {_name_some(sorted(shown))} returned")
     loose = _list_loose_fields(known)
@@ -285,22 +278,20 @@ def _prove_effects(known: Specification) -> Proof:
     )
 
 
-def _prove_coverage(declared: ApiGuarantee, tested: Sequence[Tested], explained: Sequence[Seen]) -> Proof:
-    answered = {e.case.calls[i].method for e in explained for run in e.compared for i in run}
+def _prove_coverage(declared: ApiGuarantee, tested: Sequence[Tested]) -> Proof:
+    made = [
+        (each.seen.case.calls[i].method, answer) for each in tested for i, answer in each.seen.answers.items()
+    ]
+    answered = {method for method, answer in made if answer.type == "ok"}
     for method in declared.methods:
         if method not in answered:
-            errors = [
-                a.value
-                for e in tested
-                for i, a in e.seen.answers.items()
-                if e.seen.case.calls[i].method == method
-            ]
+            errors = [answer.value for name, answer in made if name == method]
             why = (
-                f"it failed {how_often(len(errors))}, at last with {errors[-1]}"
+                f"it failed {how_often(len(errors))}, at last with: {errors[-1]}"
                 if errors
                 else "make the run longer"
             )
-            return mark_unmet("pairs", f"{method} never returned an answer that was judged: {why}")
+            return mark_unmet("pairs", f"{method} never returned an answer: {why}")
     if not any(each.seen.case.burst for each in tested):
         return mark_met("pairs", f"all {len(declared.methods)} operations answered; no case had a burst")
     sent = {_sort(a.method, b.method) for each in tested for a, b in combinations(each.seen.case.burst, 2)}

@@ -97,6 +97,16 @@ class Specification:
                     return best
         return best
 
+    def list_effects(self, case: Case) -> set[str]:
+        """Returns the reads of a case that answer otherwise without its writes, if they have also run alone."""
+        runs = self.list_runs(case)
+        return {
+            leaf.field[0]
+            for empty in runs.get(tuple(case.in_reads), [])[:1]
+            for [full, *_] in runs.values()
+            for leaf in self.variation.compare(case, empty.answers, full.answers)
+        }
+
     def list_paces(self, case: Case) -> set[str]:
         """Returns how the orders of this case were repeated."""
         return {run.pace for runs in self.list_runs(case).values() for run in runs[1:]}

@@ -121,22 +121,29 @@ class Caller:
             run.answers = first
 
     async def run_serially(
-        self, case: Case, order: Sequence[int], pace: Any, *, disturbed: bool
+        self, case: Case, order: Sequence[int], pace: Any, noise: Case | None
     ) -> SerialRun | None:
         """Makes these calls one after another. Returns None if one of them gets no answer.
 
-        If `disturbed`, each call is followed by the same call in another namespace.
+        After each call, the prefix of the case `noise` writes other keys.
         """
-        runs = [self.begin(case, f"s{next(self._cluster.marker_numbers)}") for _ in range(1 + disturbed)]
+        run = self._begin_anew(case)
         for i in order:
             if pace == "slow" and i != order[0] and i <= case.in_reads.start:
                 await self._cluster.world.sleep(PAUSE_NS)
-            for run in runs:
-                if is_lost(await run.call(i, self.lane(0))):
-                    return None
+            if is_lost(await run.call(i, self.lane(0))):
+                return None
+            if (
+                noise is not None
+                and await self.run_serially(noise, range(len(noise.prefix)), "quiet", None) is None
+            ):
+                return None
         return SerialRun(
-            {i: Answer(each.type, each.value, each.node) for i, each in runs[0].answers.items()}, pace
+            {i: Answer(each.type, each.value, each.node) for i, each in run.answers.items()}, pace
         )
+
+    def _begin_anew(self, case: Case) -> CaseRun:
+        return self.begin(case, f"s{next(self._cluster.marker_numbers)}")
 
     def begin(self, case: Case, key: str) -> CaseRun:
         """Returns a run of a case in the namespace of this key."""

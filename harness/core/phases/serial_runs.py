@@ -10,9 +10,10 @@ from itertools import count
 
 import msgspec
 
-from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Serial, SerialRun
+from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Serial, SerialRun, is_unique
 from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
+from sunder.checkers.api.variation import list_scalars
 from sunder.harness.core.api.caller import Caller
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.phases.recovery import RETRY_NS
@@ -151,8 +152,8 @@ class SerialRuns:
             node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
             if node not in self._callers:
                 self._callers[node] = session.cluster.open_caller(node, SERIAL)
-            disturbed = self._is_shared and pace != "quiet"
-            if run := await self._callers[node].run_serially(case, order, pace, disturbed=disturbed):
+            noise = self._find_noise() if self._is_shared and pace != "quiet" else None
+            if run := await self._callers[node].run_serially(case, order, pace, noise):
                 self._known.add(case, [run])
                 recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
                 session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
@@ -161,6 +162,19 @@ class SerialRuns:
             await session.world.sleep(RETRY_NS)
         self._end_ns = 0
         return False
+
+    def _find_noise(self) -> Case | None:
+        """Returns the shortest sample that is known to change data. Prefers one whose reads return a written value."""
+        known = self._known
+
+        def shows_value(case: Case) -> bool:
+            answers = [
+                run.answers[i].value for [run, *_] in known.list_runs(case).values() for i in case.in_reads
+            ]
+            return any(map(is_unique, list_scalars(answers)))
+
+        writing = [*filter(shows_value, self._samples)] or [*filter(known.list_effects, self._samples)]
+        return min(writing, key=lambda each: len(each.prefix), default=None)
 
     def _begin(self) -> None:
         test = self._session.test
