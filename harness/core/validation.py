@@ -116,6 +116,8 @@ def _of_faults(test: Test) -> Iterator[str]:
                 )
     if world.nodes == 1 and {"partition", "network"} & families:
         yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
+    if "membership" in families and database.defines("join") and world.nodes == 1:
+        yield "the only node cannot leave its cluster: add nodes, or leave membership out of --nemesis"
     if "membership" in families and not (
         database.defines("join") or world.spares or world.nodes > MEMBERS_MIN
     ):

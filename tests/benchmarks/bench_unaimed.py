@@ -21,9 +21,12 @@ from pathlib import Path
 
 import msgspec
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.outcomes.database import Outcomes, run_name
 from sunder.harness.results.run_folder import read_run
+from sunder.history.history import History
+from sunder.history.journal import read_journal
 
 TOP = Path(__file__).parents[2]
 
@@ -93,7 +96,7 @@ BUGS = (
     Bug("etcd #17529", "a slow watch loses changes", lacking="clients would have to read many watches slowly through one stream"),
     Bug("etcd #17780", "the revision decreases", (OLD, MIDDLE), f"watch/stale-position {CRASH} !digests !one-node",
         "a crash must strike inside a compaction, while the last write was a delete"),
-    Bug("etcd #18089", "a compaction drops a delete from a watch", (OLD, MIDDLE), "delete-missing !digests !progress_requests"),
+    Bug("etcd #18089", "a compaction drops a delete from a watch", (OLD, MIDDLE), "delete-missing !digests"),
     Bug("etcd #18667", "members differ after a transaction that reads a compacted revision", (NEW, CONTROL), "digests audit_lag"),
     Bug("etcd #19179", "a watch misses a delete after a compaction and a restart", (NEW,), "delete-missing !digests",
         "a compaction must end at a delete, and the member must restart before the next one"),
@@ -144,6 +147,7 @@ def list_signs(folder: Path) -> Iterator[str]:
     """Yields the signs of a red run: its faults, its changed options, and what its checkers have found."""
     saved = read_run(folder)
     assert saved.result is not None, folder
+    history = read_journal((folder / "history.jsonl").read_bytes())
     yield from saved.settings.nemesis
     yield from (name for name, value in saved.settings.options if value)
     yield from ["one-node"] * (saved.settings.nodes == 1)
@@ -153,8 +157,17 @@ def list_signs(folder: Path) -> Iterator[str]:
             if anomaly.kind == "other-position":
                 own, others = map(int, re.findall(r"at position (\d+)", anomaly.message)[:2])
                 yield "member-behind" if own < others else "member-ahead"
-            if anomaly.kind in ("lost", "late") and "delet" in anomaly.message:
+            if verdict.checker == "watch" and _misses_compacted_delete(history, anomaly):
                 yield "delete-missing"
+
+
+def _misses_compacted_delete(history: History, anomaly: Anomaly) -> bool:
+    """Whether a watch began right after a compaction, and lacks the delete that came next."""
+    operations = history.at(anomaly.witness)
+    deleted = {op.meta.get("revision") for op in operations if op.f == "delete"}
+    deleted |= {at for op in operations if op.f == "watch" for at, _, value in op.value if value is None}
+    starts = {op.meta.get("compacted") or op.invoke.value for op in operations if op.f == "watch"}
+    return anomaly.kind in ("lost", "late") and any(start + 1 in deleted for start in starts)
 
 
 def find_first(bug: Bug, runs: Iterable[Run]) -> Run | None:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from sunder.checkers.health.availability import OK_SHARE_MIN
 from sunder.harness.core import guarantees
 from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.interpreter import Interpreter
@@ -25,6 +26,9 @@ LATENESS_NS_MAX = 750_000_000
 SERVED_SECONDS = 0.5
 SERVED_MIN, SERVED_MAX = 5, 100
 """A watchful nemesis strikes when the operations of SERVED_SECONDS have succeeded, but within these limits."""
+
+SHARE_MIN, CATCH_UP_NS_MAX = 3 * OK_SHARE_MIN, 8_000_000_000
+"""After long outages, clients get up to this much time, until this share of all operations so far has succeeded."""
 
 SLOW_NS = 1_000_000_000
 """A database may be slower than the planned rate. So this long after the first success, SERVED_MIN operations suffice."""
@@ -135,6 +139,9 @@ class Load:
             needed = planned if now_ns() - began_ns < SLOW_NS else SERVED_MIN
             shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
             has_written = recorder.writes > writes or not writes
+            is_behind = recorder.counts["ok"] < SHARE_MIN * sum(recorder.counts.values())
+            if is_behind and now_ns() - began_ns < CATCH_UP_NS_MAX:
+                return False
             return since.total() >= needed and has_written and all(since[f] >= n for f, n in shares.items())
 
         return is_served
