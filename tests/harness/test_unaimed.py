@@ -212,7 +212,8 @@ def test_a_watchful_nemesis_strikes_soon_after_clients_are_served(run: Any, warm
     actions = list_actions(result)
     gaps = [(b.time - a.time) / 1e9 for a, b in pairwise(actions) if (a.f, b.f) == ("restart", "power-loss")]
     assert len(gaps) >= 2
-    assert all(warm_up_ms / 1000 < gap < warm_up_ms / 1000 + 1.5 for gap in gaps), gaps
+    # After a long outage, clients get time to make up for it.
+    assert all(warm_up_ms / 1000 < gap < 1.5 * warm_up_ms / 1000 + 1.5 for gap in gaps), gaps
     assert sunder.replay(result).history.events[-1].time == result.history.events[-1].time
 
 
