@@ -234,7 +234,7 @@ def _explain_doubt(
     # A history without watches is judged too, because the positions of its writes show whether their order is
     # right.
     watches = any(True for _ in history.select("watch"))
-    undecided = "" if shown or not watches else "no watch delivered a change"
+    undecided = _explain_idle_watches(history, answers) if shown else "no watch delivered a change" * watches
     places = Counter((change.key, change.value) for change, _ in known.values())
     acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
     for (key, value), times in acknowledged.items():
@@ -252,6 +252,19 @@ def _explain_doubt(
     if shown and unseen:
         undecided = f"no watch reached the last {unseen} acknowledged writes, so they may be lost"
     return undecided
+
+
+def _explain_idle_watches(history: History, answers: list[WatchAnswer]) -> str:
+    """Says that only the final watches have worked, or that streams delivered only changes from before their start."""
+    asked = [op for op in history.select("watch") if not op.invoke.meta.get("final")]
+    delivering = [each for each in answers if each.changes and not each.op.invoke.meta.get("final")]
+    if asked and not delivering:
+        errors = Counter(op.complete.error for op in asked if op.complete and op.complete.error)
+        why = "".join(f" ({error})" for error, _ in errors.most_common(1))
+        return f"only the final watches delivered changes{why}: check the client's `watch` and `stream`"
+    if delivering and all(each.stream and each.op.meta.get("opened") for each in delivering):
+        return "streams delivered changes only when they were opened: let `stream` yield later changes too"
+    return ""
 
 
 def _count_streams(answers: list[WatchAnswer]) -> dict[str, int]:

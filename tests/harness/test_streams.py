@@ -143,6 +143,28 @@ def test_a_client_without_streams_only_writes_and_polls() -> None:
     assert "streams" not in verdict.evidence
 
 
+@pytest.mark.parametrize(
+    ("lists", "reason"), [(0, "only the final watches delivered"), (1, "only when they were opened")]
+)
+def test_streams_that_deliver_no_new_changes_prove_nothing(lists: int, reason: str) -> None:
+    async def stream(self: Any, key: str, position: int) -> AsyncIterator[list[Any]]:
+        for _ in range(lists):
+            yield await self.watch(key, position)
+        while True:
+            yield []
+
+    verdict = run("none", stream=stream)[0]
+    assert verdict.valid == "unknown" and reason in verdict.reason
+
+
+def test_a_mistake_in_the_code_of_a_stream_ends_the_run() -> None:
+    async def stream(self: Any, key: str, position: int) -> AsyncIterator[list[Any]]:
+        yield self.subscribe(key, position)
+
+    with pytest.raises(sunder.UsageError, match="`stream` cannot work: AttributeError"):
+        run("none", stream=stream)
+
+
 def test_a_blocking_stream_is_closed_in_the_thread_of_its_client() -> None:
     # On the event loop, a driver that waits for a paused node would stop all clients and faults.
     threads = SimpleQueue[int]()

@@ -205,7 +205,12 @@ class DriverConnection:
         async def advance(after: int) -> list[Any]:
             sent = with_suffix("stream", (key, after), self._suffix)
             method = "advance_async_stream" if is_async else "advance_stream"
-            delivery.opened, changes = await self._ask(method, *sent, delivery.stream)
+            try:
+                delivery.opened, changes = await self._ask(method, *sent, delivery.stream)
+            except Indefinite as problem:
+                if "stream" not in self._understood:  # later, the cause may be an odd answer of the database
+                    self._check_code("stream", problem)
+                raise
             return self._read_answer("stream", sent, changes)
 
         return await _pass_compactions(advance, position, delivery)
