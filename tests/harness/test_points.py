@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import threading
@@ -28,7 +29,7 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.config.configuration import resolve
 from sunder.harness.databases import etcd
 from sunder.harness.worlds.containers.reap import remove
-from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call
+from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call, name_line
 from sunder.harness.worlds.nodes.agents.points.functions import read_functions
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
@@ -88,6 +89,7 @@ BUSY = r"""
 
 void first(void) {}
 void second(void) {}
+void forked(void) {}
 void notice(int number) {}
 void *brief(void *unused) { second(); return 0; }
 void *work(void *unused) { for (;;) { first(); second(); raise(SIGUSR1); usleep(50); } }
@@ -105,6 +107,7 @@ int main(void) {
         pthread_join(thread, 0);
         if (!fork()) {
             first();
+            forked();
             if (turn % 2) execl("/bin/true", "true", NULL);
             _exit(0);
         }
@@ -138,6 +141,49 @@ try:
 finally:
     program.kill()
 """
+
+
+FORKS = """
+import resource, signal, subprocess
+from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+program = subprocess.Popen(["./busy"], stdout=subprocess.PIPE)
+try:
+    program.stdout.readline()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (20, 20))
+    control, children = Control(), 0
+    control.answer({"do": "attach", "roots": [program.pid], "directory": "/data"})
+    control.answer({"do": "learn"})
+    while children < 30 and (answer := control.answer({"do": "look"}))["traced"]:
+        children += "forked" in answer["seen"]
+        control.step()
+    print(children)
+finally:
+    program.kill()
+"""
+
+DIES = """
+import os, signal, sys
+from sunder.harness.worlds.nodes.agents.points.__main__ import Control
+
+control = Control()
+control.answer({"do": "attach", "roots": [int(sys.argv[1])], "directory": "/data"})
+control.answer({"do": "learn"})
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.fixture(scope="module")
+def busy(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the program `busy`."""
+    if (compiler := shutil.which("cc")) is None:
+        pytest.skip("no C compiler here: apt-get install gcc")
+    folder = tmp_path_factory.mktemp("points")
+    subprocess.run(
+        [compiler, "-pthread", "-x", "c", "-", "-o", folder / "busy"], input=BUSY.encode(), check=True
+    )
+    return folder
 
 
 @pytest.fixture(scope="module")
@@ -191,14 +237,24 @@ def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> 
     assert reason in told.err
 
 
-def test_a_program_with_threads_children_and_signals_survives_many_holds(tmp_path: Path) -> None:
-    if (compiler := shutil.which("cc")) is None:
-        pytest.skip("no C compiler here: apt-get install gcc")
-    subprocess.run(
-        [compiler, "-pthread", "-x", "c", "-", "-o", tmp_path / "busy"], input=BUSY.encode(), check=True
-    )
-    ended = python("-c", TRACES, "200", at=tmp_path)
+def test_a_program_with_threads_children_and_signals_survives_many_holds(busy: Path) -> None:
+    ended = python("-c", TRACES, "200", at=busy)
     assert ended.stdout == "True 0 True\n", ended.stderr
+
+
+def test_a_program_may_fork_more_children_than_the_tracer_can_open_files(busy: Path) -> None:
+    ended = python("-c", FORKS, at=busy)
+    assert ended.stdout == "30\n", ended.stderr
+
+
+def test_the_death_of_the_tracer_does_not_look_like_a_crash_of_the_program(busy: Path) -> None:
+    with subprocess.Popen([busy / "busy"], stdout=subprocess.PIPE) as program:
+        try:
+            assert program.stdout is not None and program.stdout.readline()
+            python("-c", DIES, str(program.pid), at=busy)
+            assert program.wait(60) == -signal.SIGKILL
+        finally:
+            program.kill()
 
 
 def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewhere(tmp_path: Path) -> None:
@@ -211,6 +267,15 @@ def test_a_write_is_a_file_operation_in_the_data_directory_and_a_log_line_elsewh
 
     assert name(tmp_path / "000017.log", tmp_path) == ("before write #.log", "after write #.log")
     assert name(tmp_path / "server.log", tmp_path / "data") == ("", "log is now leader")
+
+
+def test_a_log_line_is_the_same_point_on_any_day() -> None:
+    lines = (
+        "31 Dec 2025 23:59:01 * saved",
+        "Thu Jan  1 00:00:01 2026 saved",
+        "Feb 02, 2026 1:00:01 PM saved",
+    )
+    assert {*map(name_line, lines)} == {"saved"}
 
 
 def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> None:

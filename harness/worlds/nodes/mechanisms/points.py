@@ -161,6 +161,7 @@ class Points(Mechanism):
                 break
         if not seen.get("held_ns"):
             await ask("leave")
+            seen["held_ns"] = 0  # a hold may have ended just before, but the thread has gone on since then
         if not fault.point:  # functions that did not run while learning still had their breakpoints
             catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
         return seen

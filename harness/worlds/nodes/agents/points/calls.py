@@ -39,6 +39,7 @@ WORDS_MAX = 8
 _NO_FILE = re.compile(r"/(proc|sys|dev)/")
 _LOG_FILE = re.compile(r"^/var/log/|/logs?/|\.(log|out|err)$")
 _NUMBER = re.compile(r"(?<![a-zA-Z])(?=[a-fA-F]*\d)[0-9a-fA-F]{4,}(?![g-zG-Z])|\d+")
+_OF_DATE = re.compile(r"Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec|Mon|Tue|Wed|Thu|Fri|Sat|Sun|AM|PM")
 _MESSAGE = re.compile(r'\b(?:msg|message)"?[:=] ?"([^"]+)')
 
 
@@ -97,7 +98,7 @@ def name_file(path: str, directory: str) -> str:
 
 
 def name_line(text: str) -> str:
-    """Returns the first words of a log line that contain no number. Of a structured line, only the message counts.
+    """Returns the first words of a log line without numbers and dates. Of a structured line, only the message counts.
 
     >>> name_line("2025-01-02 10:00:01 [INFO] n2 saved snapshot 17"), name_line('{"ts":1,"msg":"lost leader"}')
     ('INFO saved snapshot', 'lost leader')
@@ -105,4 +106,5 @@ def name_line(text: str) -> str:
     line = text.strip().partition("\n")[0]
     message = _MESSAGE.search(line)
     words = (word.strip("[](){}:,.;\"'") for word in (message[1] if message else line).split())
-    return " ".join([word for word in words if re.fullmatch(r"[A-Za-z_-]{2,}", word)][:WORDS_MAX])
+    kept = [word for word in words if re.fullmatch(r"[A-Za-z_-]{2,}", word) and not _OF_DATE.fullmatch(word)]
+    return " ".join(kept[:WORDS_MAX])

@@ -5,7 +5,8 @@ only while they are needed. A breakpoint without a tracer would crash the progra
 and then lets a thread go only when no trap is on its way to it. Forked children inherit breakpoints, so they are
 followed too, and `attach` waits for the forks that began before it.
 
-The weak spot: if this program itself gets SIGKILL, its breakpoints stay.
+If this program itself gets SIGKILL, the kernel kills the processes that it follows. Otherwise, they would die at a
+breakpoint, which looks like a crash.
 """
 
 import contextlib
@@ -31,8 +32,8 @@ GETEVENTMSG, GETSIGINFO, SEIZE, INTERRUPT, LISTEN, GET_SYSCALL_INFO = (
     0x4208,
     0x420E,
 )
-OPTIONS = 0x1F
-"""Marks the stops at system calls, and follows fork, vfork, clone and exec."""
+OPTIONS = 0x10001F
+"""Marks the stops at system calls, follows fork, vfork, clone and exec, and kills the processes if the tracer dies."""
 BIRTHS, EXEC, STOP = (1, 2, 3), 4, 128
 RIP = 128
 """The offset of the instruction pointer among a thread's registers."""
@@ -196,6 +197,11 @@ class Tracer:
                 self._handle_stop(thread, os.WSTOPSIG(status), status >> 16)
             else:
                 self._forget(thread)
+                self._close_process(thread)  # a server may fork a process for each connection
+
+    def _close_process(self, pid: int) -> None:
+        if process := self._processes.pop(pid, None):
+            process.code.close()
 
     def _forget(self, thread: int) -> None:
         self._threads.pop(thread, None)
@@ -217,8 +223,7 @@ class Tracer:
         if event == EXEC:
             if (former := _read_event(thread)) != thread:
                 self._forget(former)
-            if replaced := self._processes.pop(thread, None):
-                replaced.code.close()
+            self._close_process(thread)
             self._threads[thread] = None
         process = self._threads.get(thread)
         if process is None:
