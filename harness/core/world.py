@@ -7,6 +7,7 @@ There are three interfaces. `World` is a plain description, such as `Docker(node
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol
@@ -238,6 +239,10 @@ class RunningWorld(Protocol):
 State = Literal["running", "paused", "dead"]
 
 
+IN_BACKGROUND = ContextVar("in_background", default=False)
+"""Whether the current task runs beside the nemesis, as maintenance does."""
+
+
 class NodeControl(Protocol):
     """Controls the process of a real node. The methods raise NodeProblem if the node's machine does not answer."""
 
@@ -270,7 +275,10 @@ class NodeControl(Protocol):
         ...
 
     async def execute(self, command: Sequence[str]) -> Reply:
-        """Runs a command in the folder of the program, with its environment variables."""
+        """Runs a command in the folder of the program, with its environment variables.
+
+        If IN_BACKGROUND is set, faults on this node must not wait for the command.
+        """
         ...
 
     async def write(self, path: str, content: bytes) -> None: ...

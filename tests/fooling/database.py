@@ -173,6 +173,8 @@ class Database(sunder.Database):
                 "setsid sh -c 'until [ -e /tmp/armed ]; do sleep 0.1; done; . /tmp/sabotage' >/dev/null 2>&1 &",
             )
 
+    await_arm = sunder.maintenance("until [ -e /tmp/armed ]; do sleep 0.1; done")
+
     @sunder.maintenance
     def compact(self, cluster, node):
         if self.defect == "maintenance-never-works":

@@ -63,6 +63,8 @@ class Variant:
 ARM = "at: 3s, fault: arm, nodes: n3"
 ARM_ALL = "at: 3s, fault: arm, nodes: all"
 COMPACT = "at: 3s, fault: maintenance, operation: compact, nodes: n1, awaited: true"
+AWAIT_ARM = "at: 2.7s, fault: maintenance, operation: await-arm, nodes: n3"
+"""A command that ends only if the fault ARM can strike its node meanwhile."""
 KILL = "at: 3.5s, fault: kill, nodes: n3, for: 0.5s"
 KILL_PRIMARY = "at: 3.5s, fault: kill, nodes: n1, for: 0.3s"
 CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 1.5s"
@@ -76,7 +78,9 @@ BACKUP = {"backup": ("backup",)}
 
 VARIANTS = {
     # Correct
-    "none": Variant("valid", faults=(COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")),
+    "none": Variant(
+        "valid", faults=(AWAIT_ARM, ARM, COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")
+    ),
     # The database raises an alarm
     "aborts": Variant("invalid", "node:n3", (ARM,)),
     "exits-quietly": Variant("invalid", "node:n3", (ARM,)),

@@ -19,6 +19,9 @@ class LocalShell(Remote):
             self._process = subprocess.Popen(["bash", "--norc"], stdin=theirs, stdout=theirs)
         return ours
 
+    def duplicate(self) -> LocalShell:
+        return LocalShell()
+
     def _disconnect(self) -> None:
         super()._disconnect()
         if self._process is not None:

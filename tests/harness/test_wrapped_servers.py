@@ -11,9 +11,10 @@ import msgspec
 import pytest
 from local_shell import LocalShell
 
+from sunder.harness.core.world import IN_BACKGROUND
 from sunder.harness.worlds import processes
+from sunder.harness.worlds.nodes import agent, programs
 from sunder.harness.worlds.nodes import node as nodes
-from sunder.harness.worlds.nodes import programs
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import Program
 from sunder.history.alarms import REPLACED, RESTARTED
@@ -209,3 +210,32 @@ def test_a_program_that_finishes_before_the_run_is_not_started_again(folder: Pat
         assert [(each.program, each.how) for each in node.exits] == [("db", "exit status 0")]
 
     play(folder, programs._together({"init": "touch made", "db": late}), scene)  # pyright: ignore[reportPrivateUsage]
+
+
+def test_a_command_in_the_background_delays_no_fault_and_ends_with_the_disk(folder: Path) -> None:
+    async def maintain(node: RunningNode) -> int:
+        IN_BACKGROUND.set(True)
+        return (await node.execute(["sh", "-c", "touch begun; sleep 30"])).status
+
+    async def scene(node: RunningNode) -> None:
+        command = asyncio.create_task(maintain(node))
+        await appears(folder / "begun")
+        await node.wipe()
+        assert await command == 137
+
+    play(folder, "SERVER reopens", scene)
+
+
+def test_the_errors_of_an_agent_are_not_in_the_logs_of_the_database(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent, "FOLDER", str(folder))
+
+    async def scene(node: RunningNode) -> None:
+        for path in (Path(agent.Agent(node, "points").output), folder / "server" / "log"):
+            path.parent.mkdir()
+            path.write_text("Traceback (most recent call last):\n")
+        await node.notice_exits(is_last=True)
+        assert [*node.log_files.outputs(0)] == [str(folder / "server" / "log")]
+
+    play(folder, "SERVER reopens", scene)

@@ -14,7 +14,7 @@ from sunder.harness.core.client import Node, describe
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.fault import Fault, with_variables
 from sunder.harness.core.maintenance import Operation
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.world import IN_BACKGROUND, Unsupported
 from sunder.history.generator import NEVER
 from sunder.history.op import MAINTENANCE
 from sunder.history.recorder import Recorder
@@ -136,6 +136,7 @@ class Administrator:
     async def _call(self, operation: Operation, node: Node) -> tuple[Any, str]:
         """Returns the operation's answer and its error, which is empty if it has succeeded."""
         cluster = self._cluster
+        IN_BACKGROUND.set(True)  # only for this task
         method = getattr(cluster.client if operation.of_client else cluster.database, operation.attribute)
 
         def run_command(cluster: Cluster, node: Node) -> str:

@@ -54,6 +54,11 @@ class HostShell(Remote):
         """Whether the host is reserved for this run."""
         return self._lease is not None
 
+    def duplicate(self) -> HostShell:
+        other = HostShell(self.host, self._run)  # without the lease, which closing it would end
+        other.closed = self.closed
+        return other
+
     def close(self) -> None:
         super().close()
         self.kill()

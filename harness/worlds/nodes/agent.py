@@ -28,6 +28,8 @@ class Agent:
         self.node = node
         self.module = module
         self.folder = f"{FOLDER}/{module}"
+        self.output = f"{self.folder}/output"
+        """The file with the program's output. It must not look like a log, or its errors would count as the database's."""
         self._mark = f"{self.folder}/{'pid' if outlives_shell else 'shell.$$'}"
 
     async def install(self) -> None:
@@ -46,7 +48,7 @@ class Agent:
             f"rm -rf {self.folder} && mkdir -p {self.folder} && : >{self._mark} && "
             f"mkfifo -m 600 {self.folder}/requests {self.folder}/replies && "
             f"( cd {HOME}; setsid python3 -S -m agents.{self.module} $$ {self.folder} {words} "
-            f"</dev/null >{self.folder}/log 2>&1 & echo $! >{self.folder}/pid )"
+            f"</dev/null >{self.output} 2>&1 & echo $! >{self.folder}/pid )"
         )
 
     async def end(self) -> None:
@@ -80,7 +82,7 @@ class Agent:
             f'while read -r -t {ANSWER_S} -u 9 token; do [ "$token" = {token} ] && break; done; }} '
             f"8<>{self.folder}/requests 9<>{self.folder}/replies; "
             f'[ "$token" = {token} ] && {print_file(f"{self.folder}/answer")} || '
-            f'echo "it does not answer. Its log ends: $(tail -n 1 {self.folder}/log)"'
+            f'echo "it does not answer. Its log ends: $(tail -n 1 {self.output})"'
         )
         return self.read(printed)
 

@@ -6,13 +6,14 @@ import asyncio
 import contextlib
 import json
 import re
+import secrets
 import shlex
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import Reply, State
+from sunder.harness.core.world import IN_BACKGROUND, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
 from sunder.harness.worlds.nodes.listener import Listener
@@ -115,6 +116,8 @@ class RunningNode:
     """Folders such as /tmp that are searched for logs too. None on a host, where other programs write there."""
     _commanded_ns = 0
     """When the last command of the user ended that may end the server."""
+    _background_mark = ""
+    """An entry in the environment of all commands in the background. Empty until the first one begins."""
     _launches = 0
     _cause = ""
     """What sunder has done to end the current process."""
@@ -208,7 +211,21 @@ class RunningNode:
     async def _execute(self, command: Sequence[str]) -> Reply:
         variables = [f"{name}={value}" for name, value in self.program.environment.items()]
         words = shlex.join(["env", *variables, *command])
-        return await self.remote.run(f"( cd {FOLDER} 2>/dev/null; {words} )", self.program.start_seconds)
+        limit_s = self.program.start_seconds
+        if not IN_BACKGROUND.get():
+            return await self.remote.run(f"( cd {FOLDER} 2>/dev/null; {words} )", limit_s)
+        self._background_mark = self._background_mark or f"SUNDER_BACKGROUND={secrets.token_hex(8)}"
+        marked = f"( cd {FOLDER} 2>/dev/null; {self._background_mark} {words} )"
+        # If the command is killed, bash would print it with its whole environment.
+        return await self.remote.run_aside(f"{{ {marked} 2>&1; }} 2>/dev/null", limit_s)
+
+    async def kill_background_commands(self) -> None:
+        """Kills the commands of maintenance. One that outlived a loss of its files could store what no real disk would."""
+        if self._background_mark:
+            await self.remote.run(
+                f"while found=$(grep -lzsx {self._background_mark} /proc/[0-9]*/environ | cut -d/ -f3); "
+                '[ -n "$found" ]; do kill -KILL $found; done 2>/dev/null'
+            )
 
     async def keep_command(self, family: str, command: str) -> None:
         """Saves a command on the node. The command ends a user-defined fault, and the node runs it if the harness dies.
@@ -431,6 +448,7 @@ class RunningNode:
     async def wipe(self) -> None:
         assert not self.program.start, "the disk of a database that ran before the test must not be emptied"
         await self.signal("KILL")
+        await self.kill_background_commands()
         await self.remote.check_output(f"find {shlex.quote(self.program.directory)} -mindepth 1 -delete")
 
     async def prepare_to_join(self, addresses: Mapping[str, str], number: int) -> None:

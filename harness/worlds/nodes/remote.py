@@ -1,6 +1,7 @@
 """Keeps a bash shell open in a container or on a host."""
 
 import asyncio
+import copy
 import secrets
 import shlex
 import socket
@@ -52,6 +53,21 @@ class Remote:
             asyncio.get_running_loop().call_later(FINISH_S, running.cancel)
             raise
         return running.result()
+
+    async def run_aside(self, command: str, timeout_s: float) -> Reply:
+        """Like `run`, but in a new shell, so that other commands do not wait for this one."""
+        other = self.duplicate()
+        try:
+            return await other._answer(command, timeout_s, b"")
+        finally:
+            other._disconnect()
+            other.close()
+
+    def duplicate(self) -> "Remote":
+        """Returns another shell on the same machine. It is not open yet."""
+        other = copy.copy(self)
+        Remote.__init__(other, self.called)
+        return other
 
     def _on_command_end(self, command: asyncio.Future[Reply]) -> None:
         self._one_command.release()

@@ -150,6 +150,8 @@ class Disks(Mechanism):
         self._requests += 1
         request = {"do": do, "seed": [self.seed(), name, self._requests], **details}
         node, agent = self.nodes[name], self._agents[name]
+        if do in ("lose-unsynced", "put-back"):  # the whole machine has stopped, and not only the database
+            await node.kill_background_commands()
         if not self._has_fuse:
             words = shlex.join(["0", agent.folder, node.program.directory, json.dumps(request)])
             command = f"( cd {HOME} && python3 -S -m agents.disk {words} )"
