@@ -23,7 +23,7 @@ from sunder.checkers.api.cases import (
     is_unique,
     show,
 )
-from sunder.checkers.api.serial import Nearest, Seen, Specification
+from sunder.checkers.api.serial import Comparison, Seen, Specification
 from sunder.checkers.api.variation import MISSING, Leaf, Raised, list_scalars, name_field
 from sunder.checkers.guarantees import ApiGuarantee, guarantee_of
 from sunder.checkers.verdict import (
@@ -56,21 +56,19 @@ class Api:
 
     def check(self, history: History) -> Verdict:
         declared, tested, known = guarantee_of(history, self.name, ApiGuarantee), *read_cases(history)
-        nearest = [known.find_nearest(each.seen) for each in tested]
-        judged = list(zip(tested, nearest, strict=True))
-        explained = [each.seen for each, found in judged if found and not found.differences]
-        anomalies = [
-            _explain(each, found, known)
-            for each, found in judged
-            if found and known.is_refuted(each.seen, found)
-        ]
-        kinds = _find_kinds(tested, known)
-        pairs = _count_pairs(
-            explained + [each.seen for each, found in judged if known.is_refuted(each.seen, found)]
-        )
+        explained, anomalies, judged = 0, list[Anomaly](), list[Seen]()
+        for each in tested:
+            if known.is_explained(each.seen):
+                explained += 1
+            elif nearest := known.find_refutation(each.seen):
+                anomalies.append(_explain(each, nearest, known))
+            else:
+                continue
+            judged.append(each.seen)
+        kinds, pairs = _find_kinds(tested, known), _count_pairs(judged)
         loose = _list_loose_fields(known)
         proofs = [
-            _prove_orders(known, len(explained), len(tested) - len(explained) - len(anomalies)),
+            _prove_orders(known, explained, len(tested) - len(judged)),
             _prove_effects(known),
             _prove_coverage(declared, tested),
         ]
@@ -139,7 +137,7 @@ def _check_numbers(case: Case, *runs: Answers) -> None:
 # Anomalies
 
 
-def _explain(tested: Tested, nearest: Nearest, known: Specification) -> Anomaly:
+def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anomaly:
     seen, leaf = tested.seen, nearest.differences[0]
     call, answers = seen.case.calls[leaf.call], seen.answers | (seen.later if nearest.is_later else {})
     place = f" in `{leaf.field[1].lstrip('.')}`" if leaf.field[1] else ""

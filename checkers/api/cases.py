@@ -46,12 +46,17 @@ Answers = dict[int, Answer]
 """The answer of each call that was made, by its number."""
 
 
+Pace = Literal["quiet", "disturbed", "spread", "slow"]
+"""How a serial run is made. All but the first way serve to learn which fields vary. In a disturbed run, others write other
+keys between the calls. A spread run uses the nodes that the case has used. In a slow run, a second passes between calls.
+"""
+
+
 class SerialRun(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Calls of a case, one after another through one node. `answers` has them in this order."""
+    """Calls of a case, one after another, usually through one node. `answers` has them in this order."""
 
     answers: Answers
-    pace: Literal["quiet", "disturbed", "slow"] = "quiet"
-    """In a disturbed run, others write other keys between the calls. In a slow run, a second passes between them."""
+    pace: Pace = "quiet"
 
     @property
     def order(self) -> tuple[int, ...]:

@@ -3,15 +3,17 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers.api.cases import Answers, Case, SerialRun, list_orders
-from sunder.checkers.api.variation import Leaf, Pair, Variation
+from sunder.checkers.api.cases import Answers, Case, Pace, SerialRun, list_orders
+from sunder.checkers.api.variation import Leaf, Pair, Variation, list_sent_texts, may_vary
 
 Order = tuple[int, ...]
+
+LESSONS: tuple[Pace, ...] = ("disturbed", "spread", "slow")
+"""The repetitions that a case gets before it counts as an anomaly, the quickest first."""
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -32,13 +34,15 @@ class Seen(msgspec.Struct, frozen=True):
         ]
 
 
-class Nearest(NamedTuple):
-    """The serial run that differs least from the answers of a case."""
+class Comparison(NamedTuple):
+    """How a serial run differs from the answers of a case."""
 
     run: SerialRun
     differences: list[Leaf]
     is_later: bool
     """Whether only the reads after the heal differ."""
+    certain: int
+    """The number of calls with a difference that no field that varies could explain."""
 
 
 class Specification:
@@ -66,36 +70,49 @@ class Specification:
 
     @cached_property
     def variation(self) -> Variation:
-        return Variation(self._list_pairs())
+        return Variation([*self._list_pairs()])
 
     def _list_pairs(self) -> Iterator[Pair]:
         repeated = [(self.cases[i], runs) for i, orders in self._runs.items() for runs in orders.values()]
         for case, runs in [*repeated, *((each, each.reference) for each in self._references.values())]:
-            yield from (
-                (case, first, second) for first, second in pairwise(runs) if first.order == second.order
-            )
+            yield from ((case, runs[0], other) for other in runs[1:] if runs[0].order == other.order)
 
-    def find_untried_order(self, seen: Seen) -> Order | None:
-        tried = self.list_runs(seen.case)
-        return next((order for order in list_orders(seen.case, seen.answers) if order not in tried), None)
+    def compare_orders(self, seen: Seen) -> list[Comparison]:
+        """Compares a case with each order that has run, the nearest first. Stops at one that explains all answers."""
+        tried, sent, found = self.list_runs(seen.case), list_sent_texts(seen.case), list[Comparison]()
+        for run in (tried[order][0] for order in list_orders(seen.case, seen.answers) if order in tried):
+            first, *later = (self.variation.compare(seen.case, each, run.answers) for each in seen.compared)
+            differences = first or [leaf for each in later for leaf in each]
+            certain = {leaf.call for leaf in differences if not may_vary(leaf, sent)}
+            found.append(Comparison(run, differences, not first, len(certain)))
+            if not differences:
+                return found[-1:]
+        return sorted(found, key=lambda each: (not each.is_later, each.certain, len(each.differences)))
 
-    def find_nearest(self, seen: Seen) -> Nearest | None:
-        """Returns the best explanation so far. It has no differences if an order explains all answers."""
-        tried, best, least = self.list_runs(seen.case), None, None
-        for order in list_orders(seen.case, seen.answers):
-            for run in tried.get(order, ())[:1]:
-                first, *later = (
-                    self.variation.compare(seen.case, each, run.answers) for each in seen.compared
-                )
-                distance = (len({leaf.call for leaf in first}), len(first), sum(map(len, later)))
-                if least is None or distance < least:
-                    best, least = (
-                        Nearest(run, first or [leaf for each in later for leaf in each], not first),
-                        distance,
-                    )
-                if not any(distance):
-                    return best
-        return best
+    def find_next_run(self, seen: Seen) -> tuple[Order, Pace] | None:
+        """Returns a serial run that may still explain a case. Returns None if it is explained, or if none is left."""
+        tried, compared = self.list_runs(seen.case), self.compare_orders(seen)
+        if compared and not compared[0].differences:
+            return None
+        if untried := [order for order in list_orders(seen.case, seen.answers) if order not in tried]:
+            return untried[0], "quiet"
+        # An order that differs only in numbers or ids may fit, once these are known to vary.
+        lessons = [(each.run.order, LESSONS[0]) for each in compared if not each.certain]
+        lessons += [(compared[0].run.order, pace) for pace in LESSONS]
+        return next(
+            ((order, pace) for order, pace in lessons if all(run.pace != pace for run in tried[order])), None
+        )
+
+    def find_refutation(self, seen: Seen) -> Comparison | None:
+        """Returns the nearest order, if no order explains the answers, and if no further run could change this."""
+        # A method that answers at random may give the same answer in a few serial runs by chance.
+        random = {leaf.field[0] for leaf in self.variation.random.values()}
+        if self.is_explained(seen) or any(call.method in random for call in seen.case.calls):
+            return None
+        return None if self.find_next_run(seen) else self.compare_orders(seen)[0]
+
+    def is_explained(self, seen: Seen) -> bool:
+        return any(not each.differences for each in self.compare_orders(seen)[:1])
 
     def list_effects(self, case: Case) -> set[str]:
         """Returns the reads of a case that answer otherwise without its writes, if they have also run alone."""
@@ -106,17 +123,3 @@ class Specification:
             for [full, *_] in runs.values()
             for leaf in self.variation.compare(case, empty.answers, full.answers)
         }
-
-    def list_paces(self, case: Case) -> set[str]:
-        """Returns how the orders of this case were repeated."""
-        return {run.pace for runs in self.list_runs(case).values() for run in runs[1:]}
-
-    def is_refuted(self, seen: Seen, nearest: Nearest | None) -> bool:
-        """Whether no order explains the answers, although all were tried, and a slow run has taught all it can."""
-        return (
-            nearest is not None
-            and bool(nearest.differences)
-            and "slow" in self.list_paces(seen.case)
-            and seen.case.identity not in self.variation.random
-            and self.find_untried_order(seen) is None
-        )

@@ -17,7 +17,7 @@ nothing. It makes the case `random`, which the checker reports.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Any, Literal, NamedTuple, cast
 
@@ -50,14 +50,15 @@ MISSING = msgspec.UNSET
 class Variation:
     """The rules that some pairs of serial runs teach."""
 
-    def __init__(self, pairs: Iterable[Pair] = ()) -> None:
+    def __init__(self, pairs: Sequence[Pair]) -> None:
         self.unordered: set[Field] = set()
         """The lists whose order varies."""
         self.rules: dict[Field, Rule] = {}
         self.random: dict[bytes, Leaf] = {}
         """The first unexplained difference of each case whose serial runs disagree, by the identity of the case."""
         self._groups: dict[Field, int] = {}
-        pairs = [*pairs]
+        spread = [pair for pair in pairs if pair[2].pace == "spread"]
+        pairs = [pair for pair in pairs if pair[2].pace != "spread"]
         for case, first, second in pairs:
             self.unordered |= {
                 leaf.field
@@ -67,11 +68,13 @@ class Variation:
         usable: list[list[Leaf]] = []
         for case, first, second in pairs:
             leaves, sent = [*self._zip_answers(case, first.answers, second.answers)], list_sent_texts(case)
-            if odd := next((each for each in leaves if not _may_vary(each, sent)), None):
+            if odd := next((each for each in leaves if not may_vary(each, sent)), None):
                 self.random[case.identity] = odd
             else:
                 usable.append(leaves)
         self._learn(usable)
+        for case, first, second in spread:
+            self._forget_ranks([*self._zip_answers(case, first.answers, second.answers)])
 
     def compare(self, case: Case, seen: Answers, serial: Answers) -> list[Leaf]:
         """Returns where two runs of a case differ, in the order of `serial`. Looks only at calls that both have."""
@@ -126,6 +129,21 @@ class Variation:
                 yield from self._zip(part)
         else:
             yield leaf
+
+    def _forget_ranks(self, leaves: list[Leaf]) -> None:
+        """Finds numbers that each node makes up by itself, such as ids. Their order means nothing.
+
+        A run through several nodes teaches nothing else, because its other differences may be stale reads.
+        """
+        ranked = [
+            e
+            for e in leaves
+            if self.rules.get(e.field) == "rank" and _is_number(e.first) and _is_number(e.second)
+        ]
+        for a, b in combinations(ranked, 2):
+            group = self._groups[a.field]
+            if group == self._groups[b.field] and (a.first - b.first) * (a.second - b.second) < 0:
+                self.rules |= {field: "equality" for field, its in self._groups.items() if its == group}
 
     def _learn(self, runs: list[list[Leaf]]) -> None:
         import networkx as nx  # noqa: PLC0415  it is slow to import
@@ -240,7 +258,7 @@ def _sort(items: Any) -> list[Any]:
     return sorted(items, key=msgspec.json.encode)
 
 
-def _may_vary(leaf: Leaf, sent: set[str]) -> bool:
+def may_vary(leaf: Leaf, sent: set[str]) -> bool:
     """Whether a rule could explain the difference at this place, if there is one."""
     return _is_equal(leaf.first, leaf.second) or (
         _are_alike(leaf) and sent.isdisjoint((leaf.first, leaf.second))

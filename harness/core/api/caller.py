@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from sunder.checkers.api.cases import CASE, Answer, Answers, Case, SerialRun
+from sunder.checkers.api.cases import CASE, Answer, Answers, Case, Pace, SerialRun
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.api.arguments import NoEarlierAnswer, record_answer
 from sunder.harness.core.api.operations import build_arguments, is_operation
@@ -121,22 +121,28 @@ class Caller:
             run.answers = first
 
     async def run_serially(
-        self, case: Case, order: Sequence[int], pace: Any, noise: Case | None
+        self,
+        case: Case,
+        order: Sequence[int],
+        pace: Pace = "quiet",
+        noise: Case | None = None,
+        like: Answers | None = None,
     ) -> SerialRun | None:
         """Makes these calls one after another. Returns None if one of them gets no answer.
 
-        After each call, the prefix of the case `noise` writes other keys.
+        After each call, the prefix of the case `noise` writes other keys. Each call goes to the node that gave its answer
+        in `like`, if there is one.
         """
-        run = self._begin_anew(case)
+        run, nodes = self._begin_anew(case), self._cluster.world.nodes
         for i in order:
             if pace == "slow" and i != order[0] and i <= case.in_reads.start:
                 await self._cluster.world.sleep(PAUSE_NS)
-            if is_lost(await run.call(i, self.lane(0))):
-                return None
-            if (
-                noise is not None
-                and await self.run_serially(noise, range(len(noise.prefix)), "quiet", None) is None
+            node = like[i].node if like and i in like and like[i].node in nodes else self.node
+            if is_lost(
+                await run.call(i, self.lane((nodes.index(node) - nodes.index(self.node)) % len(nodes)))
             ):
+                return None
+            if noise is not None and await self.run_serially(noise, range(len(noise.prefix))) is None:
                 return None
         return SerialRun(
             {i: Answer(each.type, each.value, each.node) for i, each in run.answers.items()}, pace

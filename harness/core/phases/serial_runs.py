@@ -10,7 +10,7 @@ from itertools import count
 
 import msgspec
 
-from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Serial, SerialRun, is_unique
+from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Pace, Serial, SerialRun, is_unique
 from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
@@ -109,21 +109,16 @@ class SerialRuns:
         before = known.variation
         for seen in cases:
             methods = {call.method for call in seen.case.burst}
-            if len(refuted) >= REFUTED_MAX:
+            if len(refuted) >= REFUTED_MAX or (
+                known.variation.random and not refuted
+            ):  # the verdict is certain
                 break
-            while (nearest := known.find_nearest(seen)) is None or nearest.differences:
-                if known.is_refuted(seen, nearest):
-                    refuted.append(methods)
-                    break
-                if (order := known.find_untried_order(seen)) is not None:
-                    pace = "quiet"
-                elif nearest is not None and not any(each <= methods for each in refuted):
-                    order, pace = nearest.run.order, "slow" if known.list_paces(seen.case) else "disturbed"
-                else:
+            while (wanted := known.find_next_run(seen)) is not None:
+                if wanted[1] != "quiet" and any(each <= methods for each in refuted):
                     break  # it is probably a known anomaly again
-                is_exhausted = pace != "quiet" and "slow" in known.list_paces(seen.case)
-                if is_exhausted or not await self._run(seen.case, order, pace):
-                    break
+                if not await self._run(seen.case, *wanted, seen.later | seen.answers):
+                    return False
+            refuted += [methods] * (known.find_refutation(seen) is not None)
         return known.variation is not before and not refuted
 
     async def _slow_down_differences(self, cases: Sequence[Case]) -> None:
@@ -134,8 +129,8 @@ class SerialRuns:
                 for kind in self._list_kinds(case, own):
                     smallest.setdefault(kind, case)
         for kind, case in smallest.items():
-            own = self._known.list_runs(case)[case.reference[0].order][0]
-            if "slow" not in self._known.list_paces(case) and kind in self._list_kinds(case, own):
+            own, *others = self._known.list_runs(case)[case.reference[0].order]
+            if all(run.pace != "slow" for run in others) and kind in self._list_kinds(case, own):
                 await self._run(case, own.order, "slow")
 
     def _list_kinds(self, case: Case, own: SerialRun) -> Iterator[str]:
@@ -143,7 +138,9 @@ class SerialRuns:
             kind for kind, _ in list_differences(case, own, self._known.variation) if kind.endswith(" value")
         )
 
-    async def _run(self, case: Case, order: Sequence[int], pace: str = "quiet") -> bool:
+    async def _run(
+        self, case: Case, order: Sequence[int], pace: Pace = "quiet", seen: Answers | None = None
+    ) -> bool:
         """Makes and records one serial run. Returns False if the database does not answer, or if the time is over."""
         session = self._session
         for _ in range(ATTEMPTS_MAX * len(session.world.nodes)):
@@ -152,8 +149,9 @@ class SerialRuns:
             node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
             if node not in self._callers:
                 self._callers[node] = session.cluster.open_caller(node, SERIAL)
-            noise = self._find_noise() if self._is_shared and pace != "quiet" else None
-            if run := await self._callers[node].run_serially(case, order, pace, noise):
+            noise = self._find_noise() if self._is_shared and pace in ("disturbed", "slow") else None
+            like = seen if pace == "spread" else None
+            if run := await self._callers[node].run_serially(case, order, pace, noise, like):
                 self._known.add(case, [run])
                 recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
                 session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
