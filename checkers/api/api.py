@@ -255,7 +255,8 @@ def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof
         )
     if undecided:
         return mark_unmet(
-            "api", f"the serial runs of {undecided:,} cases got no answers, or did not end in time"
+            "api",
+            f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time",
         )
     if not explained:
         return mark_unmet("api", "no case got its answers, so nothing was tested")

@@ -28,7 +28,9 @@ def test_operations_come_from_botocore_s_description() -> None:
             report = ParamValidator().validate({"Bucket": "sunder", **arguments}, shape)
             assert not report.has_errors(), (call, report.generate_report())
             used |= {*arguments}
-    assert {"FetchOwner", "TaggingDirective", "IfMatch", "MultipartUpload"} <= used, "the first two have no hint"
+    assert {"FetchOwner", "TaggingDirective", "IfMatch", "MultipartUpload"} <= used, (
+        "the first two have no hint"
+    )
     assert {each.name for each in signatures if each.reads} >= {"get_object", "list_objects_v2"}
 
 
@@ -39,7 +41,15 @@ def test_no_case_of_a_real_database_is_an_anomaly(system: str, nodes: int, rate:
     if system == "etcd":
         pytest.importorskip("grpc")
     node_image()
-    said = {"system": system, "workload": "api", "nodes": nodes, "nemesis": "none", "time": "5s", "rate": rate, "seed": 1}
+    said = {
+        "system": system,
+        "workload": "api",
+        "nodes": nodes,
+        "nemesis": "none",
+        "time": "5s",
+        "rate": rate,
+        "seed": 1,
+    }
     result = run_settings(resolve(said))
     # The run is too short for all pairs.
     assert {each.name for each in result.obligations if each.status != "met"} <= {"pairs"}, result.message
