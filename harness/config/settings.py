@@ -14,7 +14,7 @@ ALL = "all"
 """In `nemesis` and `vary`, this word lets the seed choose (harness/config/variation.py)."""
 
 SIZES: dict[str, tuple[float, ...]] = {
-    "nodes": (1, 3, 3, 3, 3, 5),
+    "nodes": (1, 1, 3, 3, 3, 3, 3, 5),
     "concurrency": (3, 5, 10, 10, 20),
     "keys": (2, 3, 10, 10, 30),
     "rate": (100.0, 100.0, 300.0),

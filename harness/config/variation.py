@@ -81,8 +81,10 @@ def _draw_families(settings: Settings, draw: Draws) -> Settings:
     order = [*shuffle_items(tuple(name for name in possible if name != MAINTENANCE), draw, "families")]
     if not order:
         raise UsageError("no fault is possible here: `sunder doctor` says why")
-    if draw("crash") % 2:  # recovery has more code, and more bugs, than any other reaction to a fault
-        order = [*[name for name in order if name in (*CRASHES, POINT.name)][:1], *order]
+    # Recovery has more code, and more bugs, than any other reaction to a fault. A crash at a point meets far more narrow
+    # windows than one at a random time. So a third of the runs begin with points, and another third with any crash.
+    preferred = ((), (*CRASHES, POINT.name), (POINT.name,))[draw("crash") % 3]
+    order = [*[name for name in order if name in preferred][:1], *order]
     chosen = [name for name in settings.nemesis if name != ALL]
     wanted = len(chosen) + draw.between(1, FAMILIES_MAX, "count")
     for name in order:
