@@ -23,14 +23,20 @@ class _Bursts(msgspec.Struct, frozen=True):
     """The events of the bursts that have not begun."""
     watch: Watch
     unhurried: bool
+    end_ns: int
+    struck: frozenset[str] = frozenset()
+    """The families of the bursts that have begun."""
     burst: Generator | None = None
     is_served: Callable[[], bool] | None = None
 
     def op(self, ctx: Context) -> Step | None:
         if self.burst is not None and (step := self.burst.op(ctx)) is not None:
             return step[0], msgspec.structs.replace(self, burst=step[1])
-        if not self.waiting:
+        is_owed = any(each.fault.family not in self.struck for each in self.waiting)
+        if ctx.time >= self.end_ns and not is_owed:
             return None
+        if not self.waiting:
+            return Pending(self.end_ns), self
         if ctx.busy & bit(NEMESIS_THREAD):  # the last heal has not ended
             return PENDING, self
         is_served = self.is_served or self.watch()
@@ -40,12 +46,16 @@ class _Bursts(msgspec.Struct, frozen=True):
         shift_ns = ctx.time - events[0].time
         now = tuple(msgspec.structs.replace(each, time=each.time + shift_ns) for each in events)
         burst = follow_schedule(Schedule(faults=now), unhurried=self.unhurried)
-        return _Bursts(tuple(rest), self.watch, self.unhurried, burst).op(ctx)
+        struck = self.struck | {each.fault.family for each in events}
+        return _Bursts(tuple(rest), self.watch, self.unhurried, self.end_ns, struck, burst).op(ctx)
 
 
-def follow_bursts(planned: Sequence[TimedFault], watch: Watch, *, unhurried: bool) -> Generator:
-    """Injects one burst after another, each as soon as clients are served. `unhurried` is as in `follow_schedule`."""
-    return _Bursts(tuple(planned), watch, unhurried)
+def follow_bursts(planned: Sequence[TimedFault], watch: Watch, end_ns: int, *, unhurried: bool) -> Generator:
+    """Injects one burst after another, each as soon as clients are served. `unhurried` is as in `follow_schedule`.
+
+    After `end_ns`, a burst begins only if a family has not struck yet.
+    """
+    return _Bursts(tuple(planned), watch, unhurried, end_ns)
 
 
 def split_burst(planned: Sequence[TimedFault]) -> tuple[Sequence[TimedFault], Sequence[TimedFault]]:

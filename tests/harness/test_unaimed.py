@@ -223,6 +223,13 @@ def test_a_watchful_nemesis_does_not_wait_for_a_rate_that_the_database_cannot_re
     assert result.history.nemesis[0].invoke.time < 6_000_000_000
 
 
+def test_a_watchful_run_goes_on_until_each_family_has_struck(run: Any) -> None:
+    slow = {"pace": "watchful", "options": {"warm_up_ms": 8000}, "nemesis_interval": "1s"}
+    actions = list_actions(run(nemesis="power,kill,pause", time="12s", **slow))
+    firsts = [min(each.time for each in actions if each.f == f) for f in ("power-loss", "kill", "pause")]
+    assert max(firsts) > 12_000_000_000
+
+
 def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
     actions = list_actions(run(nemesis="kill", pace="watchful", nodes=3, time="60s", rate=20))
     steps = [(each.f, len(each.value["nodes"])) for each in actions]
@@ -251,7 +258,7 @@ def test_all_lets_each_seed_choose_a_few_families_that_are_possible(run: Any) ->
 def test_the_seed_varies_everything_that_the_user_has_not_chosen(run: Any) -> None:
     free = {"nodes": None, "concurrency": None, "options": {"cache": 1000}}
     configs = [
-        run(nemesis="none", time="1s", vary="all", seed=n, **free).history.header.config for n in range(12)
+        run(nemesis="none", time="0.1s", vary="all", seed=n, **free).history.header.config for n in range(24)
     ]
     assert {each["nodes"] for each in configs} == {1, 3, 5}
     assert {each["options"].get("segment") for each in configs} == {None, 10}

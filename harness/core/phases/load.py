@@ -23,6 +23,9 @@ LATE_NS = 10_000_000_000
 LATENESS_NS_MAX = 750_000_000
 """How late a fault of the user's script may be before it delays the later ones. Each injection takes a moment."""
 
+OVERTIME = 2
+"""A watchful run lasts up to this many times as long as planned, until its last burst ends and each family has struck."""
+
 SERVED_SECONDS = 0.5
 SERVED_MIN, SERVED_MAX = 5, 100
 """A watchful nemesis strikes when the operations of SERVED_SECONDS have succeeded, but within these limits."""
@@ -45,7 +48,7 @@ class Load:
         _, self._until_seconds = next(session.seeds)
         # On real nodes, a slow injection postpones the later random faults, and those that miss the end are left out.
         self._is_unhurried = test.script is None and not test.world.simulated
-        self._faults_end_ns = test.time_ns + (0 if self._is_unhurried or test.watchful else LATE_NS)
+        self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
         self._interpreter = Interpreter(
             session.world,
             self._generator(),
@@ -97,6 +100,9 @@ class Load:
         test, planned = self._test, self._session.nemesis.planned
         if test.schedule is not None:
             return follow_schedule(test.schedule)
+        if test.watchful:
+            bursts = follow_bursts(planned, self._watch_service, test.time_ns, unhurried=self._is_unhurried)
+            return time_limit(OVERTIME * test.time_ns, as_long_as(bursts, self._operations()))
         if test.script is not None and not test.world.deterministic:
             # Real nodes may delay the faults of a user's script. Then each fault still gets most of its planned time,
             # and the clients continue for as long, because a fault without clients tests little.
@@ -117,8 +123,6 @@ class Load:
         )
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
-        if self._test.watchful:
-            return follow_bursts(planned, self._watch_service, unhurried=self._is_unhurried)
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))
         return follow_schedule(schedule, unhurried=self._is_unhurried)
 
