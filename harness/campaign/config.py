@@ -87,11 +87,14 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         and faults. The seeds of each part are spread over the whole night. A job that is in several parts runs once.
         """
         spread: list[tuple[float, str, Job]] = []
+        places = {
+            digest: i for i, digest in enumerate(dict.fromkeys(Job(c).digest for c in self.configurations))
+        }
         for part in self.parts:
             named = [(Job(c).digest, c) for c in part.configurations]
             for place, number in enumerate(part.seeds):
                 for digest, settings in named:
-                    seed = number if number >= 0 else first_new - 1 - number + int(digest[:5], 16)
+                    seed = number if number >= 0 else first_new + (-1 - number) * len(places) + places[digest]
                     job = Job(msgspec.structs.replace(settings, seed=seed))
                     spread.append((place / len(part.seeds), f"{digest}-{seed}", job))
         spread.sort(key=itemgetter(0))

@@ -23,8 +23,13 @@ def shrink(settings: Settings, shrunk: Shrunk, until: float) -> tuple[Settings, 
     No attempt starts after the time `until` on the monotonic clock.
     """
     test = make_test(settings, shrunk.schedule)
-    # If keys are spread over the nodes, another number of nodes is another test.
-    if shrunk.result is None or shrunk.interrupted or test.database.replicas is not None:
+    # If keys are spread over the nodes, another number of nodes is another test. A slow world would need a new machine.
+    if (
+        shrunk.result is None
+        or shrunk.interrupted
+        or test.database.replicas is not None
+        or test.world.is_slow
+    ):
         return settings, shrunk
     families = tuple(name for name in settings.nemesis if name in families_in(shrunk.schedule.faults))
     needed_only = replace(settings, nemesis=families, faults=None, pace=None)

@@ -34,6 +34,7 @@ WHOLE = {
     "staleness": "it has no verdict",
     "formation": "it never condemns",
     "restore": "one observation or two failed restores prove it",
+    "api": "a case is a single operation",
     "digests": "the first and the last answer of two members prove it",
     "preload": "one observation proves it",
     "faults": "it never condemns",

@@ -3,6 +3,7 @@
 import pytest
 from containers import node_image
 
+import sunder
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core.api.operations import find_signatures
@@ -14,10 +15,11 @@ def test_operations_come_from_botocore_s_description() -> None:
     botocore = pytest.importorskip("botocore.session")
     from botocore.validate import ParamValidator  # pyright: ignore
 
-    from sunder.databases import S3Api
     from sunder.harness.core.api.operations import build_arguments
+    from sunder.harness.databases.apis.s3 import S3Api
     from sunder.history.generator import draws
 
+    assert sunder.databases.S3Api is S3Api
     model, signatures = botocore.get_session().get_service_model("s3"), find_signatures(S3Api)
     shapes = {name.lower(): model.operation_model(name).input_shape for name in model.operation_names}
     answers = [("put_object", {"ETag": "e", "VersionId": "1", "UploadId": "u", "source": "sunder/s"})]

@@ -142,6 +142,11 @@ def test_the_metrics_say_when_the_night_ended() -> None:
     assert 'sunder_night_finished_seconds{campaign="night"} ' in Path("runs/night/metrics.prom").read_text()
 
 
+def test_each_configuration_gets_new_seeds_of_its_own() -> None:
+    jobs = plan(workloads=["cart", "set"], seeds="2 new").jobs(100)
+    assert sorted(job.settings.seed or 0 for job in jobs.values()) == [100, 101, 102, 103]
+
+
 def test_a_job_that_is_in_two_parts_runs_once() -> None:
     jobs = plan(parts=[{"seeds": "2 new"}, {"seeds": ["3 new", 1]}]).jobs(100)
     assert sorted(job.settings.seed or 0 for job in jobs.values()) == [1, 100, 101, 102]

@@ -15,6 +15,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
+from sunder.harness.core.api.operations import find_signatures
+from sunder.harness.databases.txdb import TxdbClient
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay_in_test
 from sunder.history.generator import SECOND, time_limit
@@ -79,7 +81,10 @@ def test_an_impossible_schedule_is_refused_before_the_run(
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     workload = WORKLOADS[name]
-    history = simulate(time_limit(10 * SECOND, workload.generator(Options())), concurrency=5)
+    history = simulate(
+        time_limit(10 * SECOND, workload.generator(Options(signatures=find_signatures(TxdbClient)))),
+        concurrency=5,
+    )
     impossible = DATABASES[usual_system(name)].excluded_faults
     settings = resolve(
         {
