@@ -22,6 +22,8 @@ from typing import (
     Any,
     Literal,
     NamedTuple,
+    NotRequired,
+    Required,
     Union,
     cast,
     get_args,
@@ -41,7 +43,7 @@ class _Source(NamedTuple):
 
     kind: Literal["key", "value", "namespace", "earlier"]
     name: str = ""
-    of: str = ""
+    of: tuple[str, ...] = ()
 
 
 KEY = Annotated[str, _Source("key")]
@@ -54,14 +56,14 @@ NAMESPACE = Annotated[str, _Source("namespace")]
 """The text with which all keys of a case begin. It has only lower-case letters and digits."""
 
 
-def earlier(name: str, *, of: str = "") -> Any:
+def earlier(name: str, *, of: str | Sequence[str] = ()) -> Any:
     """Returns a hint for an argument that comes from an earlier answer, such as `sunder.earlier("ETag")`.
 
     `name` is a key of a dict in any answer before the burst, or the name of a method, which stands for its whole answer.
-    If no answer has it, the parameter keeps its default, or the call is left out. `of` names a method that returns it.
-    sunder then usually calls this method first.
+    If no answer has it, the parameter keeps its default, or the call is left out. `of` names a method that returns it,
+    or several that lead to it. sunder then calls these first.
     """
-    return Annotated[Any, _Source("earlier", name, of)]
+    return Annotated[Any, _Source("earlier", name, (of,) if isinstance(of, str) else tuple(of))]
 
 
 INTEGERS = (0, 0, 1, 1, 1, 2, 2, 3, 5, 10, -1, -1, -2, 2**31 - 1, 2**31, -(2**31), 2**63 - 1, -(2**63))
@@ -95,7 +97,7 @@ def draw_argument(hint: Any, choices: Choices) -> Any:
     if origin is Annotated:
         own = next((each for each in parts[1:] if isinstance(each, _Source) or _is_strategy(each)), parts[0])
         return _draw_source(own, choices) if isinstance(own, _Source) else draw_argument(own, choices)
-    if origin in (Union, types.UnionType):
+    if origin in (Union, types.UnionType, Required, NotRequired):
         return draw_argument(random.choice(parts), choices)
     if origin is Literal:
         return encode(random.choice(parts))
@@ -124,7 +126,7 @@ def _draw_source(source: _Source, choices: Choices) -> Any:
         case "namespace":
             return cases.NAMESPACE
         case "earlier":
-            choices.needed += [source.of] * bool(source.of)
+            choices.needed += source.of
             return {"$earlier": source.name, "back": choices.random.choice((0, 0, 0, 1, 2))}
 
 

@@ -19,8 +19,8 @@ from sunder.checkers.guarantees import ApiGuarantee
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.api.caller import Caller, CaseRun
 from sunder.harness.core.client import Client, Node, has_leader, has_method
+from sunder.harness.core.cluster.caller import Caller, CaseRun
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members

@@ -14,7 +14,7 @@ from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Pace, Seria
 from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
-from sunder.harness.core.api.caller import Caller
+from sunder.harness.core.cluster.caller import Caller
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.phases.recovery import RETRY_NS
 from sunder.harness.core.session import Session

@@ -36,7 +36,7 @@ VERSION, MOD_REVISION = 0, 2
 DAY_SECONDS = 86_400
 
 Revision = sunder.earlier("revision")
-ModRevision = sunder.earlier("mod_revision", of="get")
+ModRevision = sunder.earlier("mod_revision", of=("create", "get_all"))
 Lease = sunder.earlier("ID", of="grant_lease")
 
 

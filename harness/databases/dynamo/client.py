@@ -71,7 +71,7 @@ class DynamoClient(Client):
     async def store(self, key: str, value: str, context: str | None = None) -> None:
         await self.write(key, value, context, pw=self.n // 2 + 1)
 
-    @operation(context=earlier("context", of="look"))
+    @operation(context=earlier("context", of=("store", "look")))
     async def remove(self, key: str, context: str) -> None:
         await self.delete(key, context, pw=self.n // 2 + 1)
 
