@@ -108,7 +108,9 @@ def read_cases(history: History) -> tuple[list[Tested], Specification]:
         for op in history.client:
             if op.f == CASE and op.type == "ok":
                 case, reread = _convert(op.invoke.value, Case), rereads.get(op.key)
-                answers = (_convert(each.value, Answers) if each else {} for each in (op, reread))
+                answers: list[Answers] = [
+                    _convert(each.value if each else {}, Answers) for each in (op, reread)
+                ]
                 tested.append(Tested(Seen(case, *answers), op, reread))
                 _check_numbers(case, tested[-1].seen.answers, tested[-1].seen.later)
                 known.add(case)
@@ -204,7 +206,7 @@ def _tabulate(
     case: Case, answers: Answers, other: SerialRun, differing: Sequence[Leaf], title: str
 ) -> tuple[tuple[str, ...], ...]:
     """Returns a row for each call, in the order of the other run. Reads that agree are left out."""
-    rows = [("", "call", "answer", f"answer {title}")]
+    rows: list[tuple[str, ...]] = [("", "call", "answer", f"answer {title}")]
     absent = [i for i in answers if i not in other.answers and i in case.in_burst]
     for i in sorted([*other.order, *absent], key=lambda i: i in case.in_reads):
         is_wrong = any(leaf.call == i for leaf in differing)

@@ -122,7 +122,7 @@ class Variation:
                 yield from self._zip(Leaf(i, (case.calls[i].method, ""), *map(_value, (first[i], second[i]))))
 
     def _zip(self, leaf: Leaf) -> Iterator[Leaf]:
-        if leaf.field in self.unordered and isinstance(leaf.first, list) and isinstance(leaf.second, list):
+        if leaf.field in self.unordered and _are_lists(leaf):
             leaf = leaf._replace(first=_sort(leaf.first), second=_sort(leaf.second))
         if parts := _split(leaf):
             for part in parts:
@@ -157,12 +157,14 @@ class Variation:
             [each for each in leaves if each.field in self.rules and _is_made_up(each.first)]
             for leaves in runs
         ]
-        links = nx.Graph()
+        links = cast("Any", nx).Graph()
         links.add_nodes_from(sorted(self.rules))
         for a, b in (pair for leaves in runs for pair in combinations(leaves, 2)):
             if a.first == b.first and a.second == b.second and a.first != a.second:
                 links.add_edge(a.field, b.field)
-        groups = {field: i for i, group in enumerate(nx.connected_components(links)) for field in group}
+        groups = {
+            field: i for i, group in enumerate(cast("Any", nx).connected_components(links)) for field in group
+        }
         related = [
             (a, b)
             for leaves in runs
@@ -252,6 +254,10 @@ def _find_shuffled(leaf: Leaf) -> Iterator[Leaf]:
     else:
         for part in _split(leaf):
             yield from _find_shuffled(part)
+
+
+def _are_lists(leaf: Leaf) -> bool:
+    return all(isinstance(each, list) for each in (leaf.first, leaf.second))
 
 
 def _sort(items: Any) -> list[Any]:

@@ -81,6 +81,8 @@ def read_accepted(path: Path) -> tuple[str, ...]:
 
 def format_kinds(result: Result) -> str:
     """Returns a file that accepts all kinds of differences of a run. Returns "" if there are none."""
-    kinds = next((v.evidence.get("differences", {}) for v in result.checks if v.checker == "api"), {})
+    kinds = dict[str, int]()
+    for verdict in result.checks:
+        kinds |= verdict.evidence.get("differences", {}) if verdict.checker == "api" else {}
     reasons = {kind: f"seen in {n} cases; say here why it does no harm" for kind, n in kinds.items()}
     return yaml.safe_dump(reasons, width=200) if kinds else ""

@@ -113,7 +113,7 @@ def must_exist(checkers: Iterable[str]) -> None:
 
 def must_be_obligations(names: Iterable[str]) -> None:
     """Raises UsageError for a name that no obligation can have. Other runs of a campaign may have the others."""
-    with_kinds = {checker for kind, (checker, _) in KINDS.items() if checker not in ("availability", "api")}
+    with_kinds = {checker for checker, _ in KINDS.values() if checker not in ("availability", "api")}
     known = [*KINDS, *(name for name in registry.CHECKERS if name not in with_kinds)]
     for name in names:
         if name.partition(":")[0] not in known:

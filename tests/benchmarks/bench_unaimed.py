@@ -30,8 +30,8 @@ from sunder.history.journal import read_journal
 
 TOP = Path(__file__).parents[2]
 
-CONTROL = "etcd-3.5.37"
-RELEASES = ("etcd-3.5.2", "etcd-3.5.5", "etcd-3.5.17", CONTROL, "nats-2.10.22")
+CONTROL, NATS = "etcd-3.5.37", "nats-2.10.22"
+RELEASES = ("etcd-3.5.2", "etcd-3.5.5", "etcd-3.5.17", CONTROL, NATS)
 
 BUILD = {
     "etcd": "go mod init etcd && go get go.etcd.io/etcd/server/v3@v$1 && go build -o etcd go.etcd.io/etcd/server/v3",
@@ -104,7 +104,8 @@ BUGS = (
         "a watch in the future must stay open on a member until this member gets a snapshot"),
     Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|point !digests",
         "no run met its window, which is a few instructions wide"),
-    Bug("NATS 2.10.22", "killed nodes delete a stream", ("nats-2.10.22",), f"{LOSS} kill|point !power"),
+    Bug("NATS, Jepsen 2025", "killed nodes delete a stream", (NATS,), f"{LOSS} kill|point !power !fewer-replicas"),
+    Bug("NATS, Jepsen 2025", "a power loss destroys acknowledged writes", (NATS,), f"{LOSS} power"),
 )  # fmt: skip
 
 
@@ -151,6 +152,9 @@ def list_signs(folder: Path) -> Iterator[str]:
     yield from saved.settings.nemesis
     yield from (name for name, value in saved.settings.options if value)
     yield from ["one-node"] * (saved.settings.nodes == 1)
+    yield from ["fewer-replicas"] * (
+        dict(saved.settings.options).get("replicas_min", 5) < saved.settings.nodes
+    )
     for verdict in saved.result.checks:
         for anomaly in verdict.anomalies:
             yield from (verdict.checker, f"{verdict.checker}/{anomaly.kind}")

@@ -85,8 +85,9 @@ class _Hints:
 
     def list_members(self, shape: Any, depth: int) -> Iterator[tuple[str, Any, bool]]:
         """Yields the name and the hint of each member of a structure, and whether it is required."""
-        members: Mapping[str, Any] = shape.members if shape is not None else {}
-        for member, inner in members.items():
+        if shape is None:  # the operation takes nothing
+            return
+        for member, inner in shape.members.items():
             hint = self._given.get(f"{self._name}.{member}", self._given.get(member))
             if hint is None and self._leave_out and re.fullmatch(self._leave_out, member):
                 continue

@@ -36,6 +36,8 @@ ROUND_S = 0.3
 """How long to learn before each fault."""
 ROUNDS_MIN = 3
 """The first fault learns for this many rounds, so that rare points differ from frequent ones."""
+ROUNDS_MAX = 15
+"""On a busy machine, a program may pass no point for several rounds."""
 START_S = 3.0
 """The maximum time to learn the points of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
@@ -125,7 +127,10 @@ class Points(Mechanism):
         await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
 
     async def _learn(self, node: RunningNode) -> None:
-        for _ in range(max(1, ROUNDS_MIN - self._running.rounds)):
+        wanted = max(1, ROUNDS_MIN - self._running.rounds)
+        for done in range(ROUNDS_MAX):
+            if done >= wanted and self._running.seen:
+                return
             await self._ask(node, "learn")
             await asyncio.sleep(ROUND_S)
             self._running.add_round((await self._ask(node, "look"))["seen"])
@@ -178,4 +183,4 @@ def _explain_miss(node: str, fault: PointFault, seen: dict[str, Any], known: int
         return f"{node} did not reach the point `{fault.point}` {wait}: correct its name, or increase `wait`"
     if known:
         return f"{node} reached none of the armed points {wait}"
-    return f"{node} showed no points: it has no symbols, changed no file and wrote no log line"
+    return f"{node} showed no points: it was idle or very slow, or it has no symbols and writes no files"
