@@ -97,10 +97,9 @@ class Specification:
         if untried := [order for order in list_orders(seen.case, seen.answers) if order not in tried]:
             return untried[0], "quiet"
         # An order that differs only in numbers or ids may fit, once these are known to vary.
-        lessons: list[tuple[Order, Pace]] = [
-            (each.run.order, LESSONS[0]) for each in compared if not each.certain
-        ]
-        lessons += [(compared[0].run.order, pace) for pace in LESSONS]
+        lessons = list[tuple[Order, Pace]]()
+        lessons.extend((each.run.order, LESSONS[0]) for each in compared if not each.certain)
+        lessons.extend((compared[0].run.order, pace) for pace in LESSONS)
         return next(
             ((order, pace) for order, pace in lessons if all(run.pace != pace for run in tried[order])), None
         )
