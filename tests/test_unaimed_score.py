@@ -24,5 +24,5 @@ def test_the_pages_get_the_first_find_of_each_bug_and_what_the_others_lack(tmp_p
     readme, page = ((tmp_path / name).read_text() for name in ("README.md", "docs/reference/score.md"))
     assert "found 1 of the 13 bugs" in readme
     assert "| a member skips a write | etcd 3.5.2 | 7 min |" in readme
-    assert "| a single node loses a write | no run met its window |" in page
+    assert "| a single node loses a write | no crash met its window, so it needs more runs |" in page
     assert "| etcd 3.5.2 | 3 | 0 | 3 | 1 | 0 |" in page

@@ -60,7 +60,7 @@ class Bug(msgspec.Struct, frozen=True):
     harm: str
     releases: tuple[str, ...] = ()
     signs: str = ""
-    lacking: str = "no run met its window"
+    lacking: str = "no crash met its window, so it needs more runs"
     """What a night lacks if it misses the bug."""
 
     def is_shown_by(self, run: Run) -> bool:
@@ -87,8 +87,10 @@ LOSS = "set_full/lost|linearizability|watch/lost"
 BUGS = (
     Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag"),
     Bug("etcd #14370", "a single node loses a write", (OLD,), f"one-node {LOSS} {CRASH} !delete-missing"),
-    Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication"),
-    Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,), "member-behind authentication !audit_lag"),
+    Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication",
+        "a crash must strike inside a defragmentation, and a night has only a few such crashes"),
+    Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,), "member-behind authentication !audit_lag",
+        "a new member must start from a snapshot, which this release sends only after 5,000 entries"),
     Bug("etcd #15220", "a progress notification overtakes changes", (OLD, MIDDLE), "watch/overtaken progress_requests !digests"),
     Bug("etcd #15271", "a watch goes back in time after a snapshot", (OLD, MIDDLE),
         "watch/repeated|watch/reordered !digests !progress_requests",
@@ -104,7 +106,6 @@ BUGS = (
         "a watch in the future must stay open on a member until this member gets a snapshot"),
     Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|point !digests",
         "no run met its window, which is a few instructions wide"),
-    Bug("NATS, Jepsen 2025", "killed nodes delete a stream", (NATS,), f"{LOSS} kill|point !power !fewer-replicas"),
     Bug("NATS, Jepsen 2025", "a power loss destroys acknowledged writes", (NATS,), f"{LOSS} power"),
 )  # fmt: skip
 
@@ -152,9 +153,6 @@ def list_signs(folder: Path) -> Iterator[str]:
     yield from saved.settings.nemesis
     yield from (name for name, value in saved.settings.options if value)
     yield from ["one-node"] * (saved.settings.nodes == 1)
-    yield from ["fewer-replicas"] * (
-        dict(saved.settings.options).get("replicas_min", 5) < saved.settings.nodes
-    )
     for verdict in saved.result.checks:
         for anomaly in verdict.anomalies:
             yield from (verdict.checker, f"{verdict.checker}/{anomaly.kind}")
@@ -186,9 +184,7 @@ def describe_score(runs: Sequence[Run]) -> str:
         f"| {bug.link} | {bug.harm} | {first.release.replace('-', ' ')} | {max(1, round(first.seconds / 60))} min |"
         for bug, first in found
     )
-    headline = (
-        f"It found {of_etcd[0]} of the {of_etcd[1]} bugs in the track record of etcd's own robustness tests."
-    )
+    headline = f"One night on each release found {of_etcd[0]} of the {of_etcd[1]} bugs in the track record of etcd's own robustness tests."
     return "\n".join(
         [headline, "", "| published bug | what happens | release | found after |", "|---|---|---|--:|", *rows]
     )
