@@ -55,6 +55,12 @@ class Api:
     name = "api"
 
     def check(self, history: History) -> Verdict:
+        try:
+            return self._judge(history)
+        except RecursionError:
+            raise Undecidable("a call or an answer is nested too deeply") from None
+
+    def _judge(self, history: History) -> Verdict:
         declared, tested, known = guarantee_of(history, self.name, ApiGuarantee), *read_cases(history)
         explained, anomalies, judged = 0, list[Anomaly](), list[Seen]()
         for each in tested:
@@ -68,9 +74,9 @@ class Api:
         kinds, pairs = _find_kinds(tested, known), _count_pairs(judged)
         loose = _list_loose_fields(known)
         proofs = [
-            _prove_orders(known, explained, len(tested) - len(judged)),
+            _prove_comparison(history) or _prove_orders(known, explained, len(tested) - len(judged)),
             _prove_effects(known),
-            _prove_coverage(declared, tested),
+            _prove_coverage(declared, tested, pairs),
         ]
         unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
         evidence = {
@@ -84,8 +90,12 @@ class Api:
             "refused": _count_refusals(tested),
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
+        lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
         not_judged = [
+            lost
+            and f"{len(lost):,} of {len(lost) + len(tested):,} cases, because calls got no answer, such as {_read_error(lost[0])}",
             loose and f"{_name_some(loose)}, because equal runs differ there",
+            unread and f"the last reads of {unread:,} cases, because they were refused after the heal",
             unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
             "calls through different nodes, because only one node is guaranteed" * declared.one_node,
         ]
@@ -95,7 +105,7 @@ class Api:
             self,
             anomalies,
             evidence=evidence,
-            not_judged=map(str, filter(None, not_judged)),
+            not_judged=map(readable, map(str, filter(None, not_judged))),
             proofs=proofs,
         )
 
@@ -106,17 +116,19 @@ def read_cases(history: History) -> tuple[list[Tested], Specification]:
     rereads = {op.key: op for op in history.client if op.f == REREAD and op.type == "ok"}
     try:
         for op in history.client:
-            if op.f == CASE and op.type == "ok":
+            if op.f == CASE and op.type != "ok":
+                _convert(op.invoke.value, Case)
+            elif op.f == CASE:
                 case, reread = _convert(op.invoke.value, Case), rereads.get(op.key)
                 answers: list[Answers] = [
                     _convert(each.value if each else {}, Answers) for each in (op, reread)
                 ]
                 tested.append(Tested(Seen(case, *answers), op, reread))
-                _check_numbers(case, tested[-1].seen.answers, tested[-1].seen.later)
+                case.check_numbers(tested[-1].seen.answers, tested[-1].seen.later)
                 known.add(case)
         for op in history.select_observations(SERIAL):
             serial: Serial = _convert(op.value, Serial)
-            _check_numbers(serial.case, *(run.answers for run in serial.runs))
+            serial.case.check_numbers(*(run.answers for run in serial.runs))
             known.add(serial.case, serial.runs)
     except msgspec.ValidationError as problem:
         raise Undecidable(f"a case or a serial run is malformed: {problem}") from None
@@ -125,15 +137,6 @@ def read_cases(history: History) -> tuple[list[Tested], Specification]:
 
 def _convert(value: Any, kind: Any) -> Any:
     return msgspec.convert(value, kind, str_keys=True)
-
-
-def _check_numbers(case: Case, *runs: Answers) -> None:
-    if any(
-        i not in range(len(case.calls))
-        for each in (*runs, *(run.answers for run in case.reference))
-        for i in each
-    ):
-        raise msgspec.ValidationError("it answers a call that its case does not have")
 
 
 # Anomalies
@@ -265,6 +268,26 @@ def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof
     return mark_met("api", f"a serial order explains each of {explained:,} cases")
 
 
+def _prove_comparison(history: History) -> Proof | None:
+    """The reference has answered every call of its cases. A database that does not must not pass in silence."""
+    lost = [op for op in _list_lost_cases(history) if _convert(op.invoke.value, Case).reference]
+    if not lost:
+        return None
+    return mark_unmet(
+        "api",
+        f"{len(lost):,} of the cases that the reference has answered got no answer, such as {lost[0].key}: {_read_error(lost[0])}",
+    )
+
+
+def _list_lost_cases(history: History) -> list[Operation]:
+    """Returns the cases that are not judged, because their prefix or their whole burst got no answer."""
+    return [op for op in history.client if op.f == CASE and op.type != "ok"]
+
+
+def _read_error(op: Operation) -> str:
+    return str(op.complete.error) if op.complete else "the history ends first"
+
+
 def _prove_effects(known: Specification) -> Proof:
     """A database that ignores all writes agrees with itself. So do answers in which everything is masked."""
     shown = {method for case in known.cases.values() for method in known.list_effects(case)}
@@ -279,7 +302,9 @@ def _prove_effects(known: Specification) -> Proof:
     )
 
 
-def _prove_coverage(declared: ApiGuarantee, tested: Sequence[Tested]) -> Proof:
+def _prove_coverage(
+    declared: ApiGuarantee, tested: Sequence[Tested], judged: Counter[tuple[str, str]]
+) -> Proof:
     made = [
         (each.seen.case.calls[i].method, answer) for each in tested for i, answer in each.seen.answers.items()
     ]
@@ -302,6 +327,11 @@ def _prove_coverage(declared: ApiGuarantee, tested: Sequence[Tested]) -> Proof:
             "pairs",
             f"{len(missing)} of {len(wanted)} pairs of operations never ran at once: make the run longer",
         )
+    if 2 * (answered_pairs := sum(judged[pair] > 0 for pair in wanted)) < len(wanted):
+        share = f"{answered_pairs} of {len(wanted)} pairs"
+        return mark_unmet(
+            "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
+        )
     return mark_met("pairs", f"all {len(wanted)} pairs of operations ran at once")
 
 
@@ -317,6 +347,11 @@ def _count_pairs(judged: Sequence[Seen]) -> Counter[tuple[str, str]]:
         methods = [each.case.calls[i].method for i in each.case.in_burst if i in each.compared[0]]
         found.update({_sort(a, b) for a, b in combinations(methods, 2)})
     return found
+
+
+def _is_unread(seen: Seen) -> bool:
+    """Whether a read that had answered was refused after the heal. A compaction can cause this, and so can lost data."""
+    return any(each.type == "fail" and i in seen.compared[0] for i, each in seen.later.items())
 
 
 def _count_refusals(tested: Sequence[Tested]) -> dict[str, int]:

@@ -41,6 +41,10 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     ended: int = 0
     """The positions of the call's beginning and end, among those of all calls of the same run."""
 
+    def __post_init__(self) -> None:
+        if self.ended < self.began:
+            raise ValueError("a call ends before it begins")
+
 
 Answers = dict[int, Answer]
 """The answer of each call that was made, by its number."""
@@ -72,6 +76,14 @@ class Case(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     reads: Calls = ()
     reference: tuple[SerialRun, ...] = ()
     """Serial runs of these calls on another database, if the case compares two of them."""
+
+    def __post_init__(self) -> None:
+        self.check_numbers(*(run.answers for run in self.reference))
+
+    def check_numbers(self, *runs: Answers) -> None:
+        """Raises ValidationError if a run has an answer for a call that does not exist."""
+        if any(i not in range(len(self.calls)) for each in runs for i in each):
+            raise msgspec.ValidationError("it answers a call that its case does not have")
 
     def __str__(self) -> str:
         burst = [" | ".join(map(str, self.burst))] * bool(self.burst)

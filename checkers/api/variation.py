@@ -13,7 +13,7 @@ together. A group that never tells two calls apart says nothing about their orde
 term of a leader does. So it is masked.
 
 Masking can blind the check. So a difference in the shape of an answer, or in text that the client has sent, teaches
-nothing. It makes the case `random`, which the checker reports.
+nothing. It makes the case `random`, which the checker reports. No rule excuses such a difference either.
 """
 
 from collections import Counter, defaultdict
@@ -78,14 +78,10 @@ class Variation:
 
     def compare(self, case: Case, seen: Answers, serial: Answers) -> list[Leaf]:
         """Returns where two runs of a case differ, in the order of `serial`. Looks only at calls that both have."""
-        leaves = [*self._zip_answers(case, seen, serial)]
+        leaves, sent = [*self._zip_answers(case, seen, serial)], list_sent_texts(case)
         groups = defaultdict[int, list[Leaf]](list)
         for leaf in leaves:
-            if (
-                leaf.field in self._groups
-                and _is_made_up(leaf.first)
-                and type(leaf.first) is type(leaf.second)
-            ):
+            if self._is_related(leaf) and may_vary(leaf, sent):
                 groups[self._groups[leaf.field]].append(leaf)
         related = {id(leaf) for group in groups.values() for leaf in group}
         # The later one of two values that contradict each other is the one that differs.
@@ -93,12 +89,22 @@ class Variation:
             id(b) for group in groups.values() for a, b in combinations(group, 2) if self._conflict(a, b)
         }
         return [
-            each for each in leaves if (id(each) in wrong if id(each) in related else self._differs(each))
+            each
+            for each in leaves
+            if (id(each) in wrong if id(each) in related else self._differs(each, sent))
         ]
 
-    def _differs(self, leaf: Leaf) -> bool:
+    def _is_related(self, leaf: Leaf) -> bool:
+        """Whether only the relation of these values to the others of their group counts."""
+        is_made_up = _is_made_up(leaf.first) and _is_made_up(leaf.second)
+        is_mixed = _is_number(leaf.first) != _is_number(leaf.second)
+        return (
+            leaf.field in self._groups and is_made_up and not (is_mixed and self.rules[leaf.field] == "rank")
+        )
+
+    def _differs(self, leaf: Leaf, sent: set[str]) -> bool:
         rule = self.rules.get(leaf.field)
-        if _is_equal(leaf.first, leaf.second) or not _are_alike(leaf):
+        if _is_equal(leaf.first, leaf.second) or not may_vary(leaf, sent):
             return not _is_equal(leaf.first, leaf.second)
         return rule != "masked" and not (
             rule == "sign" and _is_made_up(leaf.first) and _is_made_up(leaf.second)
@@ -109,8 +115,7 @@ class Variation:
         is_ranked = self.rules[a.field] == self.rules[b.field] == "rank"
         if (
             is_ranked
-            and _is_number(a.first)
-            and _is_number(b.first)
+            and all(map(_is_number, (a.first, a.second, b.first, b.second)))
             and (a.first < b.first) != (a.second < b.second)
         ):
             return True
@@ -152,7 +157,8 @@ class Variation:
         unsigned = {
             leaf.field for leaf in changed if not (_is_made_up(leaf.first) and _is_made_up(leaf.second))
         }
-        self.rules = {leaf.field: "rank" if _is_number(leaf.first) else "equality" for leaf in changed}
+        texts = {leaf.field for leaf in changed if not (_is_number(leaf.first) and _is_number(leaf.second))}
+        self.rules = {leaf.field: "equality" if leaf.field in texts else "rank" for leaf in changed}
         runs = [
             [each for each in leaves if each.field in self.rules and _is_made_up(each.first)]
             for leaves in runs

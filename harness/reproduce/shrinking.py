@@ -23,6 +23,7 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import Disruption, Rollback
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.workloads import API
 
 GUESS_END_NS = 4_000_000_000
 """The maximum time between the last event and the end of a schedule that the function `part` makes."""
@@ -305,7 +306,11 @@ def part(
 def _with_fewer_calls(schedule: Schedule, number: int) -> Iterator[Schedule]:
     """Yields the schedule with smaller versions of an operation, if this is a case of the workload `api`."""
     op = schedule.ops[number]
-    for case in list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True)) if op.f == CASE else ():
+    for case in (
+        list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True))
+        if schedule.workload == API.name and op.f == CASE
+        else ()
+    ):
         smaller = msgspec.structs.replace(op, value=msgspec.to_builtins(case, str_keys=True))
         yield msgspec.structs.replace(
             schedule, ops=(*schedule.ops[:number], smaller, *schedule.ops[number + 1 :])

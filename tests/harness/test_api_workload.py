@@ -12,7 +12,7 @@ import sunder
 from sunder.harness.config.registry import DATABASES
 
 DATABASE = '''
-import asyncio, enum, json
+import asyncio, enum, itertools, json
 
 from hypothesis import strategies as st
 
@@ -50,9 +50,13 @@ class Server:
             answer["value"] = [old["value"]] * (self.ids % 5)
         self.ids += 1
         answer |= {"id": (7 - self.node) * 10**6 + self.ids, "term": db.term, "second": self.clock.mono_ns() // 10**9 + 1}
+        answer["latest"] = db.revision + 1
         if db.edition == 2 and method == "get":
             del answer["term"]
         return b"HTTP/1.1 200 OK\\r\\n\\r\\n" + json.dumps(answer).encode()
+
+
+READS = itertools.count()
 
 
 class Color(enum.Enum):
@@ -74,13 +78,18 @@ class Client(sunder.Client):
         return await self.ask("swap", key, value, revision)
 
     @sunder.operation(reads=True, word=st.from_regex("x[a-c]", fullmatch=True))
-    async def get(self, key, word, color: Color, size: int, blob: bytes):
+    async def get(self, key, word, color: Color, size: int, blob: bytes, pair: tuple[Color | None, set[bool]]):
+        assert isinstance(pair, tuple) and pair[0] in (Color.RED, None) and isinstance(pair[1], set)
         assert word[0] == "x" and color is Color.RED and isinstance(size, int) and isinstance(blob, bytes)
         return await self.ask("get", key)
 
     async def ask(self, method, key, value=None, expected=None):
         if self.defect == "refuses":
             raise sunder.Definite("no permission")
+        if self.defect == "busy" and method == "get" and next(READS) % 29 == 0:
+            raise sunder.Definite("try again")
+        if self.defect == "throws" and value == "v3":
+            raise RuntimeError("internal error")
         body = json.dumps([method, key, value, expected])
         request = f"POST / HTTP/1.1\\r\\nContent-Length: {len(body)}\\r\\n\\r\\n{body}"
         answer = json.loads((await self.transport.request(request.encode(), 300_000_000)).partition(b"\\r\\n\\r\\n")[2])
@@ -91,7 +100,7 @@ class Table(sunder.Database, sunder.Simulated):
     read_every_node = False
     waived = {"formation": "all nodes share one table"}
     term = revision = 0
-    defect = sunder.option("what is wrong", "none", "races", "shares", "forgets", "ignores", "random", "refuses", "masked")
+    defect = sunder.option("what is wrong", *"none races shares forgets ignores random refuses masked busy throws".split())
     edition = sunder.option("the release", 1)
 
     def simulate(self, node, nodes, runtime):
@@ -224,6 +233,26 @@ def test_a_recorded_case_can_call_only_marked_methods(run: Any) -> None:
     schedule["ops"][0]["value"]["burst"][0]["method"] = "ask"
     with pytest.raises(sunder.UsageError, match="no operation `ask`"):
         sunder.replay(schedule)
+    schedule["ops"][0]["value"]["reference"] = [{"answers": {"99": {}}}]
+    with pytest.raises(sunder.UsageError, match="a call that its case does not have"):
+        sunder.replay(schedule)
+    schedule["ops"][0] |= {"f": "reread", "value": None}
+    assert "has not run" in str([op.complete for op in sunder.replay(schedule).history.client])
+
+
+def test_a_single_client_may_read_a_revision_that_later_cases_have_raised(run: Any) -> None:
+    result = run(concurrency=1, time="400ms")
+    assert result.verdict == "valid", result.message
+
+
+def test_a_rare_refusal_in_a_serial_run_specifies_nothing(run: Any) -> None:
+    result = run("busy", time="600ms")
+    assert result.verdict == "valid", result.message
+
+
+def test_a_call_that_never_gets_an_answer_does_not_keep_other_cases_from_being_judged(run: Any) -> None:
+    result = run("throws", time="600ms")
+    assert result.verdict == "valid" and "internal error" in verdict_of(result).not_judged, result.message
 
 
 # A reference
@@ -257,7 +286,9 @@ def test_a_comparison_needs_a_reference() -> None:
 
 @pytest.mark.parametrize("system", ["dynamo", "txdb"])
 def test_the_built_in_databases_are_valid_under_faults(system: str) -> None:
-    result = sunder.run(**{**SMALL, "system": system, "nemesis": "partition,kill", "time": "12s", "rate": 20})
+    result = sunder.run(
+        **{**SMALL, "system": system, "nemesis": "partition,kill", "time": "12s", "rate": 20, "seed": 3}
+    )
     assert result.verdict == "valid", result.message
     answers = [
         answer

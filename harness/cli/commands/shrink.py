@@ -123,7 +123,7 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
 
 def words(event: TimedOp | TimedFault, nodes: Sequence[str]) -> str:
     """Describes an operation or fault of a schedule in words."""
-    if isinstance(event, TimedOp) and event.f == CASE:
+    if isinstance(event, TimedOp) and event.f == CASE and isinstance(event.value, dict):
         return f"client {event.thread}: {msgspec.convert(event.value, Case, str_keys=True)}"
     if isinstance(event, TimedOp):
         parts = (event.f, event.key, event.value)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from random import Random
-from typing import Any, NamedTuple, get_type_hints
+from typing import Any, NamedTuple, get_origin, get_type_hints
 
 import msgspec
 
@@ -146,6 +146,7 @@ def build_arguments(
         with suppress(
             msgspec.ValidationError, TypeError
         ):  # enums, dataclasses and dates were stored as plain data
-            if isinstance(hint := parameters[name].annotation, type) and hint not in arguments.USUAL:
-                found[name] = msgspec.convert(found[name], hint)
+            hint = parameters[name].annotation
+            if get_origin(hint) or (isinstance(hint, type) and hint not in arguments.USUAL):
+                found[name] = msgspec.convert(found[name], hint, str_keys=True, builtin_types=(bytes,))
     return found

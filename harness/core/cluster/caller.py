@@ -110,6 +110,8 @@ class Caller:
         return dict(run.answers)
 
     async def _reread(self, key: str) -> Answers:
+        if key not in self._cluster.cases:  # a stranger may have written the schedule
+            raise Definite(f"the case {key} has not run")
         run, _ = self._cluster.cases[key]
         first, run.answers = run.answers, {}
         try:

@@ -14,7 +14,7 @@ from sunder.checkers.api.cases import REREAD, SERIAL, Answers, Case, Pace, Seria
 from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
-from sunder.harness.core.cluster.caller import Caller
+from sunder.harness.core.cluster.caller import Caller, CaseRun
 from sunder.harness.core.phases.observation import report_progress
 from sunder.harness.core.phases.recovery import RETRY_NS
 from sunder.harness.core.session import Session
@@ -25,6 +25,9 @@ SAMPLES_MIN, SAMPLES_MAX = 12, 60
 """The limits for the number of cases that show what varies. Within them, each operation gets one."""
 
 ATTEMPTS_MAX = 3
+FAILURES_MAX = 5
+"""The database counts as down after this many serial runs in a row got no answer. One case alone may always get none."""
+
 REFUTED_MAX = 6
 """The run stops looking after this many anomalies."""
 
@@ -45,17 +48,17 @@ class SerialRuns:
         self._callers: dict[str, Caller] = {}
         self._turns = count()
         self._is_shared = test.concurrency > 1 or bool(test.families)
-        """Whether others use the database during a case. The fields that they change must be learned too."""
+        """Whether others use the database before the last read of a case. The fields that they change must be learned too."""
         self._end_ns = 0
+        self._failures = 0
 
     async def run_samples(self) -> None:
         """Runs the samples, and their reads alone. A field that differs after the faults, such as a term, then shows."""
         self._begin()
         with closing(self):
             for case in self._samples:
-                if not await self._run(case, range(len(case.calls))):
-                    break
-                await self._run(case, case.in_reads)
+                if await self._run(case, range(len(case.calls))):
+                    await self._run(case, case.in_reads)
 
     async def explain_cases(self) -> None:
         """Repeats the reads of each case, and then looks for the serial order that explains its answers."""
@@ -63,25 +66,34 @@ class SerialRuns:
             return
         self._begin()
         with closing(self):
-            cases = [each async for each in self._reread()]
+            made = [*self._session.cluster.cases.items()]
+            # Later cases write before the reads are repeated, and this masks fields. A comparison with a reference needs
+            # no repeated reads. Those of its last case only show that the database still answers.
+            self._is_shared |= any(run.case.burst for _, (run, _) in made)
+            once = [] if self._is_shared else made[:-1]
+            cases = [Seen(run.case, run.answers) for _, (run, _) in once]
+            cases += [each async for each in self._reread(made[len(once) :])]
             self._begin()
             for case in [*self._samples, *(each.case for each in cases if each.case.reference)]:
                 self._known.add(case)
                 for _ in range(2 - len(self._known.list_runs(case).get(tuple(range(len(case.calls))), ()))):
                     is_repeated = tuple(range(len(case.calls))) in self._known.list_runs(case)
-                    await self._run(case, range(len(case.calls)), "disturbed" if is_repeated else "quiet")
+                    if not await self._run(
+                        case, range(len(case.calls)), "disturbed" if is_repeated else "quiet"
+                    ):
+                        break
             await self._slow_down_differences([each.case for each in cases if each.case.reference])
             # What later cases teach may change the judgment of earlier ones.
             while await self._explain(cases):
                 pass
 
-    async def _reread(self) -> AsyncIterator[Seen]:
+    async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> AsyncIterator[Seen]:
         session, nodes = self._session, self._session.world.nodes
         absent, recorder = await session.world.absent(), session.recorder
         present = [node for node in nodes if node not in absent] or nodes
         invokers = {node: session.invoker(READER, node) for node in nodes}
         end_ns = session.world.now_ns() + int(session.database.last_read_seconds * 1e9)
-        for key, (run, own) in session.cluster.cases.items():
+        for key, (run, own) in made:
             later: Answers = {}
             for attempt in count():
                 node = (
@@ -116,8 +128,11 @@ class SerialRuns:
             while (wanted := known.find_next_run(seen)) is not None:
                 if wanted[1] != "quiet" and any(each <= methods for each in refuted):
                     break  # it is probably a known anomaly again
-                if not await self._run(seen.case, *wanted, seen.later | seen.answers):
-                    return False
+                # A spread run must use the nodes whose answers do not fit.
+                is_later = wanted[1] == "spread" and known.compare_orders(seen)[0].is_later
+                like = seen.answers | seen.later if is_later else seen.later | seen.answers
+                if not await self._run(seen.case, *wanted, like):
+                    break
             refuted += [methods] * (known.find_refutation(seen) is not None)
         return known.variation is not before and not refuted
 
@@ -143,22 +158,30 @@ class SerialRuns:
     ) -> bool:
         """Makes and records one serial run. Returns False if the database does not answer, or if the time is over."""
         session = self._session
-        for _ in range(ATTEMPTS_MAX * len(session.world.nodes)):
-            if session.world.now_ns() > self._end_ns:
+        refused = _list_refused(seen or {})
+        attempts = ATTEMPTS_MAX * len(session.world.nodes)
+        while attempts:
+            if session.world.now_ns() > self._end_ns or self._failures >= FAILURES_MAX:
                 return False
             node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
             if node not in self._callers:
                 self._callers[node] = session.cluster.open_caller(node, SERIAL)
             noise = self._find_noise() if self._is_shared and pace in ("disturbed", "slow") else None
             like = seen if pace == "spread" else None
-            if run := await self._callers[node].run_serially(case, order, pace, noise, like):
+            run = await self._callers[node].run_serially(case, order, pace, noise, like)
+            if run and not _list_refused(run.answers) <= refused:
+                refused |= _list_refused(run.answers)  # a refusal specifies something only if it comes again
+            elif run:
                 self._known.add(case, [run])
                 recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
                 session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
                 report_progress(session)
+                self._failures = 0
                 return True
-            await session.world.sleep(RETRY_NS)
-        self._end_ns = 0
+            else:
+                attempts -= 1
+                await session.world.sleep(RETRY_NS)
+        self._failures += 1
         return False
 
     def _find_noise(self) -> Case | None:
@@ -175,9 +198,13 @@ class SerialRuns:
         return min(writing, key=lambda each: len(each.prefix), default=None)
 
     def _begin(self) -> None:
-        test = self._session.test
+        test, self._failures = self._session.test, 0
         self._end_ns = self._session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
 
     def close(self) -> None:
         while self._callers:
             self._callers.popitem()[1].close()
+
+
+def _list_refused(answers: Answers) -> set[int]:
+    return {i for i, each in answers.items() if each.type == "fail"}
