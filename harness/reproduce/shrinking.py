@@ -306,11 +306,9 @@ def part(
 def _with_fewer_calls(schedule: Schedule, number: int) -> Iterator[Schedule]:
     """Yields the schedule with smaller versions of an operation, if this is a case of the workload `api`."""
     op = schedule.ops[number]
-    for case in (
-        list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True))
-        if schedule.workload == API.name and op.f == CASE
-        else ()
-    ):
+    if (schedule.workload, op.f) != (API.name, CASE):
+        return
+    for case in list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True)):
         smaller = msgspec.structs.replace(op, value=msgspec.to_builtins(case, str_keys=True))
         yield msgspec.structs.replace(
             schedule, ops=(*schedule.ops[:number], smaller, *schedule.ops[number + 1 :])
