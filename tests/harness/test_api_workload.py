@@ -216,6 +216,7 @@ def test_a_dead_database_is_not_valid(run: Any) -> None:
     assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}]).verdict == "unknown"
 
 
+@pytest.mark.slow
 def test_a_failure_is_shrunk_to_two_calls_and_becomes_a_test(run: Any, tmp_path: Path) -> None:
     result, test = run("races", runs=tmp_path), tmp_path / "test_race.py"
     out = printed(["shrink", str(result.folder), "--runs", str(tmp_path), "--emit", str(test)], code=0).out
