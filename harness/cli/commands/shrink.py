@@ -1,6 +1,7 @@
 """`sunder shrink`: reduces a failing run to the events that cause the failure, and writes a regression test."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -123,8 +124,9 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
 
 def words(event: TimedOp | TimedFault, nodes: Sequence[str]) -> str:
     """Describes an operation or fault of a schedule in words."""
-    if isinstance(event, TimedOp) and event.f == CASE and isinstance(event.value, dict):
-        return f"client {event.thread}: {msgspec.convert(event.value, Case, str_keys=True)}"
+    if isinstance(event, TimedOp) and event.f == CASE:
+        with suppress(msgspec.ValidationError):  # a user's own workload may have an operation with this name
+            return f"client {event.thread}: {msgspec.convert(event.value, Case, str_keys=True)}"
     if isinstance(event, TimedOp):
         parts = (event.f, event.key, event.value)
         return f"client {event.thread}: {' '.join(str(part) for part in parts if part is not None)}"
