@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from sunder.harness.core.test import Test as Test
     from sunder.harness.core.world import World as World
     from sunder.harness.judging.result import Result as Result
+    from sunder.harness.worlds.client_programs.client import ClientProgram as ClientProgram
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh
     from sunder.harness.worlds.kubernetes.world import Kubernetes as Kubernetes
@@ -119,6 +120,7 @@ PUBLIC = {
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),
     "harness.judging.result": ("Result",),
+    "harness.worlds.client_programs.client": ("ClientProgram",),
     "harness.worlds.containers.world": ("Docker",),
     "harness.worlds.hosts.world": ("Ssh",),
     "harness.worlds.kubernetes.world": ("Kubernetes",),

@@ -109,7 +109,9 @@ def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
     load_plugins()
     given = dict(options)
     if (client := given.pop("client", None)) is not None:
-        given["system"] = plugins.system_in(client) if isinstance(client, str) else database_of(client)
+        given["system"] = (
+            plugins.system_in(str(client)) if isinstance(client, str | Path) else database_of(client)
+        )
     return {**given, **{key: name(given[key]) for key in PLUGGABLE.values() if key in given}}
 
 

@@ -66,7 +66,9 @@ def test_every_documented_option_exists() -> None:
         "--label",
         "--force",
         "--title",
-    }  # options of other programs: `python -m sunder.store`, curl, Redis, gh and the benchmarks
+        "--sunder-seeds",
+        "--sunder-runs",
+    }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh and the benchmarks
     known |= {
         name
         for command in commands().values()

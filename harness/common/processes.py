@@ -107,14 +107,28 @@ def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
     return {**environment, PARENT_VARIABLE: unique_id()}
 
 
-def exit_with_parent() -> None:
-    """Makes the kernel send SIGTERM to this process when its parent dies."""
-    parent = os.environ.get(PARENT_VARIABLE)
-    if parent is None or not sys.platform.startswith("linux"):
-        return
-    import ctypes  # imported only here, because it is slow to load and rarely needed
+def signal_at_parent_exit(number: signal.Signals) -> None:
+    """Sends a signal to this process when its parent dies."""
+    if sys.platform == "linux":
+        import ctypes  # imported only here, because it is slow to load and rarely needed
 
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, number)
+        return
+
+    def watch(parent: int) -> None:
+        while os.getppid() == parent:
+            time.sleep(10 * POLL_SECONDS)
+        os.kill(os.getpid(), number)
+
+    threading.Thread(target=watch, args=(os.getppid(),), daemon=True).start()
+
+
+def exit_with_parent() -> None:
+    """Makes this process get SIGTERM when its parent dies."""
+    parent = os.environ.get(PARENT_VARIABLE)
+    if parent is None:
+        return
+    signal_at_parent_exit(signal.SIGTERM)
     if not is_alive(parent):  # the parent has died before this call, so no signal will come
         raise SystemExit(128 + signal.SIGTERM)
 

@@ -1,7 +1,7 @@
 """Loads plugins: Python files or modules with databases, faults, workloads, checkers or worlds as classes (docs/guides/extending.md).
 
-Only plugins that the user has named or installed are loaded. A history, schedule, capsule or settings file can never
-load code.
+A client in another language is a plugin too (program_plugins.py). Only plugins that the user has named or installed are
+loaded. A history, schedule, capsule or settings file can never load code.
 """
 
 import ast
@@ -19,12 +19,13 @@ from importlib.metadata import entry_points, packages_distributions, version
 from pathlib import Path
 from types import ModuleType
 from typing import Any, cast
+from urllib.parse import unquote
 
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.config import modelled, own_files
+from sunder.harness.config import modelled, own_files, program_plugins
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
@@ -204,9 +205,12 @@ def register_test(test: Test) -> None:
 
 
 def load(name: str) -> ModuleType:
-    """Loads a plugin from a file or module. Raises UsageError if it cannot be loaded."""
+    """Loads a plugin from a file, a module or a client program. Raises UsageError if it cannot be loaded."""
     path = Path(name)
-    if path.suffix == ".py":
+    if program_plugins.is_program(name):
+        entry = program_plugins.make_absolute(name)
+        module = program_plugins.load(entry)
+    elif path.suffix == ".py":
         module = _run(name, lambda: _from_file(path))
         entry = str(path.resolve())
     else:
@@ -215,7 +219,10 @@ def load(name: str) -> ModuleType:
     add(module)
     # Use absolute paths, since worker processes may run in other directories.
     known = dict.fromkeys(entry if each == name else each for each in _list_plugins())
-    os.environ[VARIABLE] = os.pathsep.join(known | {entry: None})
+    # A program replaces an earlier one with the same name, as its database does.
+    kept = [each for each in known if each == entry or not program_plugins.have_same_name(each, entry)]
+    escaped = (each.replace("%", "%25").replace(os.pathsep, "%3A") for each in dict.fromkeys([*kept, entry]))
+    os.environ[VARIABLE] = os.pathsep.join(escaped)
     return module
 
 
@@ -264,7 +271,11 @@ def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
 
 
 def _list_plugins() -> list[str]:
-    return [name for name in os.environ.get(VARIABLE, "").split(os.pathsep) if name]
+    return [unquote(name) for name in os.environ.get(VARIABLE, "").split(os.pathsep) if name]
+
+
+def _is_python_file(name: str) -> bool:
+    return name.endswith(".py") and not program_plugins.is_program(name)
 
 
 def load_all() -> None:
@@ -286,6 +297,8 @@ def words(system: str = "") -> list[str]:
 
 
 def _describes(name: str, system: str) -> bool:
+    if program_plugins.is_program(name):
+        return program_plugins.name_database(name) == system
     module = sys.modules.get(Path(name).stem) if name.endswith(".py") else None
     return module is not None and [each.name for each in databases_in(module)] == [system]
 
@@ -296,7 +309,7 @@ def files() -> dict[Path, set[str]]:
     Maps each file to the names of the modules that it imports.
     """
     found: dict[Path, set[str]] = {}
-    waiting = [Path(name) for name in _list_plugins() if name.endswith(".py")]
+    waiting = [Path(name) for name in _list_plugins() if _is_python_file(name)]
     while waiting:
         file = waiting.pop()
         if file not in found:
@@ -312,7 +325,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     These are the plugins, the compose file, and the small files that the client copies to the nodes. The client's other
     files are left out, because they may contain passwords.
     """
-    own = [Path(name) for name in _list_plugins() if name.endswith(".py")]
+    own = [Path(name) for name in _list_plugins() if _is_python_file(name)]
     found = {name: path.read_bytes() for path, name in own_files.name_files(files(), own).items()}
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
@@ -377,18 +390,27 @@ def _imports(file: Path) -> set[str]:
 
 def missing(recorded: Iterable[str]) -> list[str]:
     """Returns the names of a saved run's plugins that are not loaded."""
-    loaded = {Path(name).name for name in _list_plugins()}
+    loaded = set(map(_label, _list_plugins()))
     return sorted({Path(name).name for name in recorded} - loaded)
 
 
+def _label(name: str) -> str:
+    """Returns the name under which a saved run lists a plugin."""
+    return program_plugins.label(name) if program_plugins.is_program(name) else Path(name).name
+
+
 def _short(name: str, here: Path) -> str:
+    if program_plugins.is_program(name):
+        return program_plugins.make_relative(name, here)
     path = Path(name)
     return str(path.relative_to(here)) if path.is_absolute() and path.is_relative_to(here) else name
 
 
 def hash_plugins() -> dict[str, str]:
-    """Returns the SHA-256 hash of each plugin's file. For modules, the hash is empty text."""
-    return {
-        Path(name).name: hashlib.sha256(Path(name).read_bytes()).hexdigest() if name.endswith(".py") else ""
-        for name in _list_plugins()
-    }
+    """Returns the SHA-256 hash of each plugin's files. For modules and images, the hash is empty text."""
+    hashes: dict[str, str] = {}
+    for name in _list_plugins():
+        own = program_plugins.list_files(name) if program_plugins.is_program(name) else []
+        content = b"".join(file.read_bytes() for file in ([Path(name)] if _is_python_file(name) else own))
+        hashes[_label(name)] = hashlib.sha256(content).hexdigest() if content else ""
+    return hashes

@@ -100,6 +100,9 @@ class Client:
     Each of the other clients stays connected to one node, to test the answers of replicas and of replaced leaders.
     """
 
+    is_on_this_machine: ClassVar[bool] = True
+    """Whether the client uses this machine's network. sunder then notices if it answers without sending a packet."""
+
     transport: Transport
     """An HTTP connection to the node, for `async` methods. It is set before `open`, and works in the simulator too."""
     number: int = 0

@@ -197,8 +197,8 @@ class RunningWorld(Protocol):
         """Returns a new connection to the node's client port. `client` names the caller. Workers have numbers."""
         ...
 
-    def host(self, client: type[Client]) -> type[Client]:
-        """Returns the class that a worker uses for this client, so that faults on clients can reach it."""
+    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
+        """Returns the class to use for this client. It may run in another process, where faults can reach a worker."""
         ...
 
     # Observations. None of them affects a simulated run.

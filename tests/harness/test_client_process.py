@@ -7,13 +7,14 @@ import os
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from typing import Any
 
 import pytest
 
 import sunder
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+from sunder.harness.worlds.nodes.forked_clients import fork_clients
 from sunder.history.generator import draws
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ResumeClients, random_fault
 from sunder.nemeses.fault import Evidence
@@ -56,12 +57,13 @@ def play(scene: Callable[[DriverConnection, Inject], Awaitable[None]]) -> None:
     """Runs a scene with a connection of client 3, and a function that injects faults."""
 
     async def main() -> None:
-        processes = ClientProcesses(Holder, {"step": 2}, 10)
-        processes.start_server()
+        processes = fork_clients(Holder, {"step": 2}, 10)
+        processes.launcher.begin()
         connection = DriverConnection(
-            processes.remote_client, lambda _: sunder.Node("n1", "here", 1), number=13
+            processes.host(Holder, is_worker=True), lambda _: sunder.Node("n1", "here", 1), number=13
         )
-        await scene(connection, lambda fault: processes.inject(fault, time.monotonic_ns))
+        with closing(processes):
+            await scene(connection, lambda fault: processes.inject(fault, time.monotonic_ns))
 
     asyncio.run(main())
 

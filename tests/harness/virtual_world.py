@@ -108,7 +108,7 @@ class VirtualWorld:
     def endpoint(self, node: str) -> tuple[str, int]:
         return self.controls[node].endpoint
 
-    def host(self, client: Any) -> Any:
+    def host(self, client: Any, *, is_worker: bool) -> Any:
         return client
 
     def report_to(self, recorder: Any) -> None: ...

@@ -43,7 +43,7 @@ every PAGE_SECONDS."""
 @option(
     "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
 )
-@option("--client", "the same for your own database: the Python file with its client", "FILE")
+@option("--client", "the same for your own database: its client, as a Python file or a program", "FILE")
 @with_plugins
 @option("--budget", "end after this time, such as 6h", "DURATION")
 @with_workers

@@ -32,7 +32,7 @@ FIXED = {"workload": "api", "nemesis": "none", "concurrency": "1"}
 
 @click.command()
 @with_settings([each for each in configuration.OPTIONS if each.field in SETTINGS])
-@option("--client", "Python file with the client of your database", "FILE")
+@option("--client", "client of your database: a Python file, or a program", "FILE")
 @with_plugins
 @option(
     "--reference", "the database to compare with: its name, or its Python file  [default: the same]", "NAME"

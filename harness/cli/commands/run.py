@@ -79,14 +79,19 @@ def _row(option: click.Option, context: click.Context) -> tuple[str, str]:
 @click.command(cls=Run, add_help_option=False)
 @with_settings(configuration.OPTIONS)
 @with_plugins
-@option("--client", "Python file with the client of your database (see `sunder docs your-database`)", "FILE")
+@option(
+    "--client",
+    "client of your database: a Python file, or a program in any language (see `sunder docs your-database`)",
+    "FILE",
+    type=str,
+)
 @option("--config", "read settings from a YAML file; options and SUNDER_* override it", "FILE")
 @option("--dry-run", "print the planned faults in the format that --faults reads, and run nothing")
 @with_json
 @option("--list names", "list all workloads, faults, checkers, planted bugs and other names")
 @option("-h --help helps", "show this page; with --system, also the options of that database")
 def run(
-    client: Path | None,
+    client: str | None,
     config: Path | None,
     dry_run: bool,
     as_json: bool,
@@ -104,7 +109,7 @@ def run(
         sunder run --option n=5,w=3 --world docker
     """
     if client is not None:
-        given, flags["system"] = flags["system"], plugins.system_in(str(client))
+        given, flags["system"] = flags["system"], plugins.system_in(client)
         if given not in (None, flags["system"]):
             raise UsageError(
                 f"{client} already chooses the database: leave out --system, or write `system = {given!r}` into that file"

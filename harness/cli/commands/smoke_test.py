@@ -1,12 +1,11 @@
 """`sunder try`: starts a database of your own, and tries every workload that its client supports."""
 
 import shlex
-from pathlib import Path
 from typing import Any
 
 import click
 
-from sunder.harness.cli.options import FILE, count_option
+from sunder.harness.cli.options import count_option
 from sunder.harness.cli.settings_options import with_settings
 from sunder.harness.common import exits, screen
 from sunder.harness.config import configuration, plugins
@@ -21,10 +20,10 @@ PLACES = ("compose", "containers", "kubernetes", "manifest", "context", "namespa
 
 
 @click.command("try")
-@click.argument("file", type=FILE)
+@click.argument("file")
 @with_settings([each for each in configuration.OPTIONS if each.key in PLACES])
 @count_option("--nodes", "number of nodes", default=3)
-def try_(file: Path, **flags: Any) -> int:
+def try_(file: str, **flags: Any) -> int:
     """Check a database of your own and its client.
 
     Starts the nodes, and lets one client perform some operations of each workload that the client supports. Then kills all nodes
@@ -34,8 +33,9 @@ def try_(file: Path, **flags: Any) -> int:
     \b
         sunder try postgres.py
         sunder try client.py --compose compose.yaml
+        sunder try ./client --compose compose.yaml
     """
-    name = plugins.system_in(str(file))
+    name = plugins.system_in(file)
     settings = configuration.resolve({**flags, "system": name, "nemesis": "kill", "seed": 1})
     cluster = Cluster.open(build_test(settings))
     world, system = cluster.world, cluster.database
@@ -48,7 +48,7 @@ def try_(file: Path, **flags: Any) -> int:
         else []
     )
     own = configuration.own_flags(configuration.own_settings(settings))
-    command = shlex.join(["sunder", "run", "--client", str(file), *own, *size])
+    command = shlex.join(["sunder", "run", "--client", file, *own, *size])
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "

@@ -165,7 +165,7 @@ class Cluster:
         first = test.concurrency * (lane + (workloads.index(workload) if workload in workloads else 0))
         connect = partial(
             DriverConnection,
-            self.client if number is None else self.world.host(self.client),
+            self.world.host(self.client, is_worker=number is not None),
             (lambda _: find(node)) if share == "none" else self.choose_leader_node,
             partial(self.world.transport, client=process),
             workload=workload,
@@ -193,7 +193,8 @@ class Cluster:
     ) -> DriverConnection:
         """Returns a connection for sunder's own requests, which are not in the history."""
         connect = partial(self.world.transport, client=OPERATOR)
-        return DriverConnection(self.client, choose, connect, workload=workload, suffix=self.suffix)
+        client = self.world.host(self.client, is_worker=False)
+        return DriverConnection(client, choose, connect, workload=workload, suffix=self.suffix)
 
     @property
     def clients_use_every_node(self) -> bool:
@@ -310,7 +311,7 @@ class Cluster:
 
         If `open` is an `async` method, await the result. sunder closes the client afterwards.
         """
-        client = self.client()
+        client = self.world.host(self.client, is_worker=False)()
         _open.get().append(client)
         leader = self.leader
         if leader and (leader.name in self._late or leader not in self.members):

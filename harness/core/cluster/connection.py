@@ -292,7 +292,8 @@ class DriverConnection:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
         client = await self._open_client()
         client.hold_seconds = self.hold_ns / 1e9
-        first, self._asked = None if client is self._asked else sockets.Call.begin(), client
+        is_watched = client is not self._asked and client.is_on_this_machine
+        first, self._asked = sockets.Call.begin() if is_watched else None, client
         try:
             answer = await self._run(getattr(client, method), *arguments, **keywords)
         except (Definite, Indefinite):
@@ -345,6 +346,8 @@ class DriverConnection:
     def _check_code(self, method: str, problem: Exception) -> None:
         """Raises UsageError if an exception shows a mistake in the client's own code."""
         cause = problem.__cause__ or problem
+        if isinstance(cause, UsageError):
+            raise cause
         if line := _wrong_line(cause, self._kind):
             raise UsageError(f"`{method}` cannot work: {describe(cause)} ({line})") from None
 

@@ -202,7 +202,12 @@ class ContainerShell(Remote):
 
 
 def start_command(client: Engine, container: str, command: list[str]) -> socket.socket:
-    """Starts a command with `docker exec`. Returns a socket for its input and output.
+    """Starts a command with `docker exec`. Returns a socket for its input and output."""
+    return attach_command(client, container, command)[1]
+
+
+def attach_command(client: Engine, container: str, command: list[str]) -> tuple[str, socket.socket]:
+    """Does the same as `start_command`, and also returns the engine's id for this execution.
 
     The SDK closes its own socket together with its response, so this function returns a copy.
     """
@@ -212,7 +217,7 @@ def start_command(client: Engine, container: str, command: list[str]) -> socket.
     response = getattr(original, "_response", None)
     # If the original socket belongs to a response, close the response, which also closes the socket.
     (original if response is None else response).close()
-    return copy
+    return made["Id"], copy
 
 
 def end_guard(client: Engine, helper: str, connection: socket.socket) -> bool:

@@ -1,111 +1,206 @@
 """Runs each client of a database in its own process, so that faults can pause or kill individual clients.
 
-A server process loads the client's code once. For each client, it makes a copy of itself, which takes milliseconds. The
-methods of the client then run in this copy.
+A `Launcher` starts the processes: copies of a Python process (forked_clients.py), or programs in any language
+(worlds/client_programs). Everything else is the same for both.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
-import inspect
 import os
 import signal
-import socket
-import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, partial, wraps
-from importlib import import_module
-from multiprocessing.connection import Connection
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
-from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import Client, Node, describe
-from sunder.harness.core.cluster.connection import hide_messages
-from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.harness.common import limits
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.client import Client, Node
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
-from sunder.workloads.connection import Definite, Indefinite
-
-PR_SET_PDEATHSIG = 1
-"""The option of `prctl` that kills a process when its parent exits. Without it, paused clients would stay forever."""
 
 SIGNAL_S = 1.0
 """The maximum time until a signal has an effect."""
 
+KILLED = "the client was killed"
 
-class Refused(Exception):
-    """Stands for an exception that the client lists in `definite`."""
+
+class Process:
+    """The process of a client. It leads a process group, so that signals also reach the programs that it starts."""
+
+    pid: int
+    is_reusable = False
+    """Whether another client may use this process, once the current one is closed."""
+    last_signal: signal.Signals | None = None
+    """The latest signal that a fault has sent to it."""
+
+    def call(self, client: Client, method: str, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
+        """Calls a method of the client, and waits for the answer. Raises ConnectionError if the process is gone."""
+        raise NotImplementedError
+
+    def end(self) -> None:
+        """Frees everything that belongs to the process. No call may be running."""
+        raise NotImplementedError
+
+
+class Launcher:
+    """Starts processes for the clients of one run, and sends signals to them. By default, they run on this machine."""
+
+    starts_slowly = False
+    """Whether the processes should start before the run."""
+
+    def begin(self) -> None:
+        """Called on the event loop before the first process starts."""
+
+    def start(self) -> Process:
+        """Starts a process, and waits until it takes calls. Several threads may call this at the same time."""
+        raise NotImplementedError
+
+    async def prepare_signals(self) -> None:
+        """Called before a run with faults on clients, so that the first fault is not late."""
+
+    def disconnect(self) -> None:
+        """Called on the event loop before `close`. Closes what belongs to the loop."""
+
+    def close(self) -> None:
+        """Kills all processes. May be called more than once."""
+        raise NotImplementedError
+
+    async def send(self, process: Process, number: signal.Signals) -> None:
+        """Sends a signal to a process that was just seen alive."""
+        signal_group(process.pid, number)
+
+    async def read_state(self, process: Process) -> str:
+        """Returns `running`, `paused` or `dead`."""
+        raise NotImplementedError
+
+
+def signal_group(pid: int, number: signal.Signals) -> None:
+    """Sends a signal to the process group of a client on this machine, unless the group is gone."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses signals for zombies
+        os.killpg(pid, number)
+
+
+def read_local_state(pid: int, parent: int) -> str:
+    """Returns the state of a process on this machine. If it has another parent, its PID was reused."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return "dead"
+    return parse_state(stat) if int(stat.rpartition(")")[2].split()[1]) == parent else "dead"
+
+
+def parse_state(stat: str) -> str:
+    """Returns the state of a process from its file `stat`, which is empty if the process is gone.
+
+    >>> parse_state("7 (my client) T 1 7"), parse_state("")
+    ('paused', 'dead')
+    """
+    letter = stat.rpartition(")")[2].strip()[:1]
+    return "dead" if letter in "ZX" else "paused" if letter in "Tt" else "running"
+
+
+class Surroundings(NamedTuple):
+    """What a launcher may need to know about a run."""
+
+    folder: Path
+    """The folder of the run."""
+    run_id: str
+    """The label of the run's containers."""
+    list_nodes: Callable[[], Sequence[Node]]
+    """Returns the nodes that have an address by now."""
+
+
+class ProcessClient(Client):
+    """A client whose methods run in another process. Each call blocks, so `DriverConnection` uses a thread."""
+
+    _processes: ClassVar[ClientProcesses]
+    _is_worker: ClassVar[bool]
+    _process: Process | None = None
+
+    @classmethod
+    def make_launcher(cls, surroundings: Surroundings) -> Launcher:
+        raise NotImplementedError
+
+    def open(self, node: Node) -> None:
+        self._process = self._processes.take(self.number if self._is_worker else None)
+        self._call("open", node)
+
+    def close(self) -> None:
+        if self._process is None:
+            return
+        # The process may be dead, or the client's own method may fail.
+        with contextlib.suppress(Exception):
+            self._call("close")
+        process, self._process = self._process, None
+        self._processes.give_back(process)
+
+    def _call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
+        assert self._process is not None, f"`{method}` was called before `open`"
+        return self._process.call(self, method, arguments, keywords)
 
 
 class ClientProcesses:
-    """The processes of a run's clients. They are killed when the current event loop ends."""
+    """The processes of a run's clients. Call `close` at the end."""
 
-    def __init__(self, client: type[Client], options: Mapping[str, Any], concurrency: int) -> None:
-        """`client` is the user's class, and `options` has the attributes that this run changes."""
+    def __init__(
+        self, client: type[ProcessClient], launcher: Launcher, concurrency: int, *, only_workers: bool
+    ) -> None:
+        """With `only_workers`, sunder's own requests stay in this process, and use the user's class directly."""
+        self.launcher = launcher
         self._concurrency = concurrency
-        if client.__module__ == "__main__":
-            raise UsageError(
-                "faults on clients need a client in a file of its own: move the class to client.py"
-            )
-        self._client = client
-        self._options = dict(options)
-        self._turn = threading.Lock()
-        self._pids: dict[int, set[int]] = {}
-        """The PIDs of each client. After an operation without an answer, the client continues in a new process. The old
-        process stays until its call returns."""
-
-    def start_server(self) -> None:
-        """Starts the process that loads the client's code. Call this on the event loop of the run."""
-        self._control, theirs = socket.socketpair()
-        with theirs:
-            command = [sys.executable, "-c", f"from {__name__} import serve; serve({theirs.fileno()})"]
-            path = os.pathsep.join(filter(None, sys.path))
-            self._server = subprocess.Popen(
-                command, pass_fds=[theirs.fileno()], env={**os.environ, "PYTHONPATH": path}
-            )
-        with _pipe(self._control.dup()) as pipe:
-            pipe.send((self._client.__module__, self._client.__qualname__, self._options))
-        self._ending = asyncio.get_running_loop().create_task(self._end())
-
-    async def _end(self) -> None:
-        try:
-            await asyncio.Event().wait()
-        finally:
-            self._control.close()
-            self._server.kill()  # this also kills its clients
-            self._server.wait()
-
-    @cached_property
-    def remote_client(self) -> type[Client]:
-        """A class that runs each client in a process."""
-        client = self._client
-        methods = {name for name, _ in inspect.getmembers(client, callable) if name[0] != "_"}
-        members = {name: _remote(name, getattr(client, name)) for name in methods - vars(_Remote).keys()}
-        own = {
-            "processes": self,
-            "timeout_seconds": self._options.get("timeout_seconds", client.timeout_seconds),
+        own = {"_processes": self, "__module__": client.__module__}
+        self._hosted = {
+            is_worker: type("Client", (client,), {**own, "_is_worker": is_worker})
+            for is_worker in ((True,) if only_workers else (True, False))
         }
-        return type("Client", (_Remote,), {**members, **own, "__module__": client.__module__})
+        self._turn = threading.Lock()
+        self._workers: dict[Process, int] = {}
+        """The worker of each process. After an operation without an answer, the worker continues in another process. The
+        old process stays until its call returns."""
+        self._idle: list[Process] = []
 
-    def start(self, number: int) -> tuple[int, Connection]:
-        """Starts a process for the client with this number. Returns its PID and a connection to it."""
-        ours, theirs = socket.socketpair()
-        with self._turn, theirs:
-            socket.send_fds(self._control, [b"+"], [theirs.fileno()])
-            pid = int(self._control.recv(20))
-        self._pids.setdefault(number % self._concurrency, set()).add(pid)
-        return pid, _pipe(ours)
+    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
+        """Returns the class to use for this client. Faults reach only the clients of workers."""
+        return self._hosted.get(is_worker, client)
 
-    def forget_process(self, number: int, pid: int) -> None:
-        """Forgets a process that has exited."""
-        self._pids[number % self._concurrency].discard(pid)
+    async def warm_up(self) -> None:
+        """Starts a process for each worker, so that the first operations do not wait for that."""
+        if self.launcher.starts_slowly:
+            missing = range(self._concurrency - len(self._idle))
+            started = await concurrently(limits.in_thread(None, self.launcher.start) for _ in missing)
+            with self._turn:
+                self._idle += started
+
+    def take(self, number: int | None) -> Process:
+        """Returns a process for the client with this number. None stands for a client of sunder's own requests."""
+        with self._turn:
+            process = self._idle.pop(0) if self._idle else None
+        process = process or self.launcher.start()
+        if number is not None:
+            with self._turn:
+                self._workers[process] = number % self._concurrency
+        return process
+
+    def give_back(self, process: Process) -> None:
+        """Keeps the process of a closed client for the next one, or ends it."""
+        with self._turn:
+            self._workers.pop(process, None)
+            if process.is_reusable and process.last_signal in (None, signal.SIGCONT):
+                self._idle.append(process)
+                return
+        process.end()
+
+    def close(self) -> None:
+        """Kills all processes. May be called more than once."""
+        self.launcher.close()
+        with self._turn:
+            idle, self._idle = self._idle, []
+        for process in idle:
+            process.end()
 
     async def inject(self, fault: ClientFault, now_ns: Callable[[], int]) -> Evidence:
         """Injects a fault. A pause or a kill is verified if at least one client reaches the expected state."""
@@ -115,147 +210,31 @@ class ClientProcesses:
             case KillClients(clients):
                 sent, wanted, numbers = signal.SIGKILL, "dead", clients
             case _:
-                sent, wanted, numbers = signal.SIGCONT, "running", tuple(self._pids)
-        before = self._states(numbers)
-        for pid in [pid for number in numbers for pid in [*self._pids.get(number, ())]]:
-            if self._state(pid) != "dead":
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, sent)
+                sent, wanted, numbers = signal.SIGCONT, "running", sorted({*self._workers.copy().values()})
+        with self._turn:
+            struck = {process: number for process, number in self._workers.items() if number in numbers}
+            for process in struck:
+                process.last_signal = signal.SIGKILL if process.last_signal == signal.SIGKILL else sent
+        before = await self._read_states(numbers, struck)
+        for process in struck:
+            if await self.launcher.read_state(process) != "dead":
+                await self.launcher.send(process, sent)
         injected_ns, end = now_ns(), time.monotonic() + SIGNAL_S
         alive = [name for name, state in before.items() if state != "dead"]
-        after = self._states(numbers)
+        after = await self._read_states(numbers, struck)
         while any(after[name] not in (wanted, "dead") for name in alive) and time.monotonic() < end:
             await asyncio.sleep(0.01)
-            after = self._states(numbers)
+            after = await self._read_states(numbers, struck)
         reached = sum(after[name] == wanted for name in alive)
         disruptions = isinstance(fault, PauseClients | KillClients)
         verified = bool(reached) if disruptions else "paused" not in after.values()
         mechanism = f"{sent.name} to the processes of clients"
         return Evidence(verified, mechanism, injected_ns, now_ns(), {**before}, {**after}, reached)
 
-    def _states(self, numbers: Iterable[int]) -> dict[str, str]:
+    async def _read_states(self, numbers: Iterable[int], workers: Mapping[Process, int]) -> dict[str, str]:
         """Returns the state of each client: running, paused or dead."""
-        states = {number: map(self._state, [*self._pids.get(number, ())]) for number in numbers}
-        return {f"client {number}": max(each, default="dead") for number, each in states.items()}
-
-    def _state(self, pid: int) -> str:
-        try:
-            letter, parent, *_ = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        except OSError:
-            return "dead"
-        if letter in "ZX" or int(parent) != self._server.pid:  # the PID may belong to another program by now
-            return "dead"
-        return "paused" if letter in "Tt" else "running"
-
-
-def _pipe(end: socket.socket) -> Connection:
-    return Connection(end.detach())
-
-
-class _Remote(Client):
-    """Calls the methods of a client in its process. Each call blocks, so `DriverConnection` uses a thread."""
-
-    definite: ClassVar[type[Exception] | tuple[type[Exception], ...]] = (Refused,)
-    processes: ClassVar[ClientProcesses]
-
-    def open(self, node: Node) -> None:
-        self._pid, self._pipe = self.processes.start(self.number)
-        self.call("open", node)
-
-    def close(self) -> None:
-        try:
-            self.call("close")
-        except Exception:  # the process was killed, or the client's own method failed
-            pass
-        finally:
-            self._pipe.close()
-            self.processes.forget_process(self.number, self._pid)
-
-    def call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
-        """Calls a method of the user's client."""
-        try:
-            attributes = {"hold_seconds": self.hold_seconds}
-            self._pipe.send(
-                (
-                    method,
-                    arguments,
-                    keywords,
-                    attributes | ({"number": self.number} if method == "open" else {}),
-                )
-            )
-            answer, *problem = self._pipe.recv()
-        except (OSError, EOFError):
-            raise ConnectionError("the client was killed") from None
-        if isinstance(answer, Definite | Indefinite):
-            raise answer
-        if problem:
-            name, text, is_definite, is_connection = problem
-            bases = [Refused] * is_definite + [ConnectionError] * is_connection
-            raise type(name, (*(bases or [Exception]),), {})(text)
-        return answer
-
-
-def _remote(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(original)
-    def method(client: _Remote, /, *arguments: Any, **keywords: Any) -> Any:
-        return client.call(name, *arguments, **keywords)
-
-    return method
-
-
-# The server process
-
-
-def serve(control: int) -> None:
-    """Loads the client's code, and starts a process for each client. Exits when the test ends."""
-    # Ignore Ctrl-C, because the test still needs this process to clean up.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    # With this setting, the kernel removes client processes that have exited.
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    hide_messages()
-    requests = socket.socket(fileno=control)
-    with _pipe(requests.dup()) as pipe:
-        module, name, options = pipe.recv()
-    client: Any = import_module(module)
-    for part in name.split("."):
-        client = getattr(client, part)
-    while True:
-        request, ends, *_ = socket.recv_fds(requests, 1, 1)
-        if not request:
-            return
-        [end] = ends
-        if pid := os.fork():
-            os.close(end)
-            requests.send(str(pid).encode())
-            continue
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        requests.close()
-        asyncio.run(_answer(Connection(end), type("Client", (client,), options)()))
-        os._exit(0)
-
-
-async def _answer(pipe: Connection, client: Client) -> None:
-    """Calls the methods that the test asks for. Meanwhile, the client's own threads and tasks continue."""
-    thread = ThreadPoolExecutor(1)  # some drivers need the same thread for all calls
-    with contextlib.suppress(EOFError, OSError):
-        while True:
-            method, arguments, keywords, attributes = await asyncio.to_thread(pipe.recv)
-            vars(client).update(attributes)
-            if method == "open":
-                client.transport = NodeTransport(lambda node=arguments[0]: (node.address, node.port))
-            function = partial(getattr(client, method), *arguments, **keywords)
-            try:
-                if inspect.iscoroutinefunction(function):
-                    answer = await function()
-                else:
-                    answer = await asyncio.get_running_loop().run_in_executor(thread, function)
-                pipe.send((answer,))
-            except (Definite, Indefinite) as problem:
-                pipe.send((problem,))
-            except Exception as problem:
-                name, _, text = describe(problem).partition(": ")
-                definite = isinstance(problem, client.definite)
-                pipe.send((None, name, text, definite, isinstance(problem, ConnectionError)))
-            if method == "close":
-                return
+        states = {f"client {number}": "dead" for number in numbers}
+        for process, number in workers.items():
+            name = f"client {number}"
+            states[name] = max(states[name], await self.launcher.read_state(process))
+        return states

@@ -20,7 +20,7 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
-from sunder.harness.core.client import Client
+from sunder.harness.core.client import Client, Node
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
@@ -74,7 +74,7 @@ class NodesWorld:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
 
         `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
-        `clients`, each client runs in its own process, so that faults can pause or kill it.
+        `clients`, each client runs in its own process.
         """
         self.seed = seed
         self.provider = provider
@@ -132,6 +132,8 @@ class NodesWorld:
             self._started_ns = time.monotonic_ns()
             return
         addresses = await self.provider.prepare()
+        if self._clients is not None:
+            self._clients.launcher.begin()
         programs = {name: self._make_program(name, dict(addresses)) for name in self.nodes}
         start_seconds = max(program.start_seconds for program in programs.values())
         try:
@@ -159,10 +161,12 @@ class NodesWorld:
         await self.provider.check(self._nodes)
         for node in self._nodes.values():
             node.on_restart = self._put_back
-        if self._clients is not None:
-            self._clients.start_server()
         if self._begin is not None:
             await self._begin(self._nodes)
+        if self._clients is not None:
+            await self._clients.warm_up()
+            if "client" in self._families:
+                await self._clients.launcher.prepare_signals()
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
@@ -230,7 +234,16 @@ class NodesWorld:
         )
         for node in self._nodes.values():
             node.remote.close()
-        await limits.in_thread(None, self.provider.release)
+        if self._clients is not None:
+            self._clients.launcher.disconnect()
+        await limits.in_thread(None, self._release)
+
+    def _release(self) -> None:
+        try:
+            if self._clients is not None:
+                self._clients.close()
+        finally:
+            self.provider.release()
 
     def run(self, main: Coroutine[Any, Any, T]) -> T:
         """Runs `main` on a new event loop. Always calls `stop` at the end.
@@ -243,7 +256,7 @@ class NodesWorld:
                     return runner.run(self._run_and_stop(main))
             finally:
                 # `stop` frees the machines, but a second Ctrl-C may have interrupted it. So free them again.
-                self.provider.release()
+                self._release()
 
     async def _run_and_stop(self, main: Coroutine[Any, Any, T]) -> T:
         try:
@@ -292,8 +305,12 @@ class NodesWorld:
     def endpoint(self, node: str) -> tuple[str, int]:
         return self._nodes[node].endpoint
 
-    def host(self, client: type[Client]) -> type[Client]:
-        return client if self._clients is None else self._clients.remote_client
+    def list_endpoints(self) -> list[Node]:
+        """Returns the nodes whose machines exist by now. Any thread may call this."""
+        return [Node(name, *self.endpoint(name)) for name in self.nodes if name in self._nodes]
+
+    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
+        return client if self._clients is None else self._clients.host(client, is_worker=is_worker)
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
         """Returns a new connection to the node."""

@@ -38,7 +38,8 @@ class RealWorld(World):
         return not self.finds_running_nodes(database)
 
     def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
-        from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+        from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
+        from sunder.harness.worlds.nodes.forked_clients import fork_clients
         from sunder.harness.worlds.nodes.programs import Programs
         from sunder.harness.worlds.nodes.running import NodesWorld
 
@@ -49,18 +50,24 @@ class RealWorld(World):
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
 
-        clients = None
-        if "client" in test.families:
-            clients = ClientProcesses(database.client_type(), database.client_options, test.concurrency)
-        return NodesWorld(
+        folder = folder or scratch.until_exit("run")
+        provider, client, clients = self.provide(test, folder), cluster.client, None
+        if issubclass(client, ProcessClient):
+            surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
+            launcher = client.make_launcher(surroundings)
+            clients = ClientProcesses(client, launcher, test.concurrency, only_workers=False)
+        elif "client" in test.families:
+            clients = fork_clients(database.client_type(), database.client_options, test.concurrency)
+        world = NodesWorld(
             test.nodes,
             programs.build,
-            self.provide(test, folder or scratch.until_exit("run")),
+            provider,
             test.seed,
             families=test.needed_families,
             begin=begin,
             clients=clients,
         )
+        return world
 
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name

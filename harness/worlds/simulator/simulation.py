@@ -240,7 +240,7 @@ class SimWorld:
         plain = SimTransport(self.loop, self.trace, self.machines[node], self._client_latencies[node], client)
         return self._clients.wrap(plain, node, int(client)) if self._clients and client.isdecimal() else plain
 
-    def host(self, client: type[Client]) -> type[Client]:
+    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
         return client
 
     def report_to(self, recorder: Recorder) -> None:

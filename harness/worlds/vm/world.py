@@ -13,6 +13,7 @@ from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.harness.worlds.nodes.client_processes import ProcessClient
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.harness.worlds.vm.recordings import find_recordings
 
@@ -33,6 +34,8 @@ class Emulator(ContainerWorld):
             from sunder.harness.worlds.vm.doctor import NO_POINTS
 
             yield NO_POINTS
+        if issubclass(test.database.client_type(), ProcessClient):
+            yield "the emulated machine runs only clients that are written in Python: use --world docker"
         yield from super().problems(test)
 
     def record(

@@ -1,0 +1,1 @@
+"""Clients in any language: programs that read requests and write answers as lines of JSON."""

@@ -1,0 +1,341 @@
+"""A client can be a program in any language, which speaks JSON lines."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import ROOT, environment, refused
+from containers import node_image
+from docker_nodes import docker_engine
+from waiting import wait_for
+
+import sunder
+from sunder.harness.config import plugins
+from sunder.harness.config.registry import DATABASES, database_of
+from sunder.harness.core import smoke_test
+from sunder.harness.core.api.operations import find_signatures
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.properties import properties_of
+from sunder.harness.worlds.containers.image import with_packages
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses, Surroundings
+from sunder.harness.worlds.nodes.provider import archive
+from sunder.nemeses.client import KillClients, PauseClients, ResumeClients
+from sunder.workloads import WORKLOADS
+from sunder.workloads.connection import Delivery
+from sunder.workloads.workload import Options
+
+PROGRAM = Path(__file__).with_name("memory_client.py")
+EXAMPLES = ROOT / "examples" / "clients"
+NODES = (sunder.Node("n1", "10.0.0.1", 7), sunder.Node("n2", "10.0.0.2", 7))
+
+
+@pytest.fixture(autouse=True)
+def own_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(plugins.VARIABLE, "")
+    monkeypatch.setattr(DATABASES, "data", DATABASES.data.copy())
+
+
+def command(**hello: Any) -> str:
+    return shlex.join([sys.executable, "-S", str(PROGRAM), json.dumps(hello)])
+
+
+def declare(**hello: Any) -> Any:
+    return type("Client", (sunder.ClientProgram,), {"command": command(**hello)})
+
+
+def play(
+    scene: Callable[[DriverConnection, ClientProcesses], Awaitable[None]],
+    folder: Path,
+    client: Any = None,
+    workload: str = "",
+) -> None:
+    """Runs a scene with a connection of client 3."""
+    client = client or declare()
+    launcher = client.make_launcher(Surroundings(folder, "", lambda: NODES))
+
+    async def main() -> None:
+        with closing(ClientProcesses(client, launcher, 10, only_workers=False)) as processes:
+            hosted = processes.host(client, is_worker=True)
+            with closing(DriverConnection(hosted, lambda _: NODES[1], number=3, workload=workload)) as own:
+                await scene(own, processes)
+
+    asyncio.run(main())
+
+
+async def read(connection: DriverConnection, key: str | dict[str, Any]) -> Any:
+    """A dict is the answer that the program shall give."""
+    return (await connection.perform("get", key if isinstance(key, str) else json.dumps(key), None))[0]
+
+
+def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> None:
+    client = declare(timeout_seconds=60)
+    names = database_of(client).workloads
+    assert set(WORKLOADS) - set(names) <= {"api", "cart", "deletes", "sessions"} | {
+        name for name, each in WORKLOADS.items() if not type(each).__module__.startswith("sunder.")
+    }
+    for name in names:
+
+        async def scene(connection: DriverConnection, _: ClientProcesses, name: str = name) -> None:
+            await smoke_test.perform(connection, WORKLOADS[name], Options(keys=3), {})
+
+        play(scene, tmp_path, client, name)
+
+
+def test_open_names_the_nodes_the_client_and_its_options(tmp_path: Path) -> None:
+    client = database_of(declare(options={"reads": ["quorum", "local"]}))(reads="local").chosen_client
+
+    async def scene(connection: DriverConnection, _: ClientProcesses) -> None:
+        assert json.loads(await read(connection, "opened")) == {
+            "node": {"name": "n2", "address": "10.0.0.2", "port": 7},
+            "nodes": [each._asdict() for each in NODES],
+            "number": 3,
+            "options": {"reads": "local"},
+        }
+
+    play(scene, tmp_path, client)
+
+
+@pytest.mark.parametrize(
+    ("answer", "raised", "message"),
+    [
+        ({"type": "fail", "error": "read-only"}, sunder.Definite, "^read-only$"),
+        ({"type": "fail", "error": "refused", "disconnected": True}, sunder.Definite, "no connection"),
+        ({"type": "fail", "compacted": 7}, sunder.Compacted, "position 7"),
+        ({"type": "info", "error": "timed out"}, sunder.Indefinite, "timed out$"),
+        ({"type": "ok", "value": 1, "id": 1}, sunder.UsageError, "request 2 .* with the id 1"),
+        ({"type": "ok", "error": "timed out"}, sunder.UsageError, "both `ok` and the error"),
+        ({"type": "ok", "vaule": 1}, sunder.UsageError, "unknown field `vaule`"),
+        ("chatter", sunder.UsageError, "wrote `connected!` instead of the answer to `read`"),
+    ],
+)
+def test_an_answer_without_a_value(answer: Any, raised: Any, message: str, tmp_path: Path) -> None:
+    async def scene(connection: DriverConnection, _: ClientProcesses) -> None:
+        with pytest.raises(raised, match=message):
+            await read(connection, answer)
+
+    play(scene, tmp_path)
+
+
+def test_another_process_replaces_one_that_has_crashed(tmp_path: Path) -> None:
+    async def scene(connection: DriverConnection, _: ClientProcesses) -> None:
+        first = await read(connection, "pid")
+        with pytest.raises(sunder.Indefinite, match=r"has exited: see clients\.log"):
+            await read(connection, "crash")
+        assert await read(connection, "pid") != first
+
+    play(scene, tmp_path)
+    assert "panic: at the disco" in (tmp_path / "clients.log").read_text()
+
+
+def test_the_next_client_gets_the_process_of_a_closed_one(tmp_path: Path) -> None:
+    async def scene(_: DriverConnection, processes: ClientProcesses) -> None:
+        pids = set[int]()
+        for node in NODES:
+            client: Any = processes.host(sunder.Client, is_worker=False)()
+            client.open(node)
+            pids.add(client.read("pid"))
+            assert not (await processes.inject(KillClients((*range(10),)), time.monotonic_ns)).verified
+            client.close()
+        assert len(pids) == 1
+
+    play(scene, tmp_path)
+
+
+def test_siblings_streams_and_positions(tmp_path: Path) -> None:
+    write = {"name": "write", "arguments": ["key", "value", "context", "w"]}
+
+    async def scene(connection: DriverConnection, processes: ClientProcesses) -> None:
+        siblings = json.dumps({"type": "ok", "siblings": [1, "2"], "context": {"n1": 4}})
+        assert await connection.get(siblings) == sunder.Siblings((1, 2), {"n1": 4})
+        changes = json.dumps({"type": "ok", "value": [[3, 7]], "position": 9})
+        change, progress = await connection.read_stream(changes, 0, Delivery(stream=1))
+        assert (change, progress, type(progress)) == ([3, 7], 9, sunder.Position)
+        client: Any = processes.host(sunder.Client, is_worker=False)()
+        client.open(NODES[0])
+        sent = json.loads(client.write("echo", 5, [4], w=2))
+        assert sent == {"f": "write", "key": "echo", "value": 5, "context": [4], "w": 2}
+        stream = client.stream("echo", 6)
+        assert [json.loads(next(stream))["restart"] for _ in range(2)] == [True, False]
+        client.close()
+
+    play(scene, tmp_path, declare(operations=["read", write, "watch", "stream"]))
+
+
+def test_a_program_declares_properties_maintenance_and_an_api() -> None:
+    put = {"name": "put", "use": "api", "arguments": ["key", "ttl"], "values": {"ttl": [1, 60]}}
+    compact = {"name": "compact", "use": "maintenance", "on": "leader"}
+    client = declare(operations=["leader", put, compact, {"name": "term", "use": "grows"}], port=7)
+    database = database_of(client)
+    assert [each.name for each in find_signatures(client)] == ["put"]
+    assert {name: each.kind for name, each in properties_of(client).items()} == {"term": "grows"}
+    assert database.list_maintenance()["compact"].target == "leader"
+    assert (database.workloads, database.knows_leader(), database().client_port) == (("api",), True, 7)
+
+
+def test_faults_reach_a_program_behind_a_wrapper(tmp_path: Path) -> None:
+    wrapped = shlex.join(["sh", "-c", f"{command()}; true"])
+
+    async def scene(connection: DriverConnection, processes: ClientProcesses) -> None:
+        pid = await read(connection, "pid")
+        stat = Path(f"/proc/{pid}/stat")
+        assert (await processes.inject(PauseClients((3,)), time.monotonic_ns)).verified
+        wait_for(lambda: ") T " in stat.read_text())
+        assert (await processes.inject(ResumeClients(), time.monotonic_ns)).verified
+        assert await read(connection, "pid") == pid
+        assert (await processes.inject(KillClients((3,)), time.monotonic_ns)).verified
+        with pytest.raises(sunder.Indefinite, match="the client was killed"):
+            await read(connection, "pid")
+
+    play(scene, tmp_path, type("Client", (sunder.ClientProgram,), {"command": wrapped}))
+
+
+KILLED_CONTROLLER = """
+import os, signal, sys, time
+from pathlib import Path
+from sunder.harness.worlds.client_programs.local import LocalPrograms
+from sunder.harness.worlds.nodes.client_processes import Surroundings, read_local_state
+launcher = LocalPrograms(sys.argv[1:], Surroundings(Path.cwd(), "", list))
+running, paused = launcher.start(), launcher.start()
+os.killpg(paused.pid, signal.SIGSTOP)
+while read_local_state(paused.pid, os.getpid()) != "paused":
+    time.sleep(0.01)
+print(running.pid, paused.pid, flush=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_no_program_outlives_a_killed_controller(tmp_path: Path) -> None:
+    words = [sys.executable, "-c", KILLED_CONTROLLER, *shlex.split(command())]
+    ended = subprocess.run(
+        words, cwd=tmp_path, env=environment(), capture_output=True, check=False, start_new_session=True
+    )
+    running, paused = map(int, ended.stdout.split())
+
+    def is_gone(pid: int) -> bool:
+        try:
+            return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+        except OSError:
+            return True
+
+    wait_for(lambda: is_gone(running) and is_gone(paused))
+
+
+@pytest.mark.parametrize(
+    ("client", "message"),
+    [
+        ("./missing", "build it first"),
+        ("sh -c 'echo no such flag >&2'", "did not list its operations (no such flag)"),
+        ("echo hello", "wrote `hello` instead of the list of its operations"),
+        (command(operations=["raed"]), "did you mean 'read'?"),
+        (command(operations=[{"name": "open", "arguments": []}]), "cannot have an operation 'open'"),
+        (command(operations=[{"name": "push", "arguments": ["id"]}]), "cannot have the argument 'id'"),
+    ],
+    ids=range(6),
+)
+def test_a_wrong_program_gets_one_sentence(client: str, message: str) -> None:
+    assert message in " ".join(refused(["run", "--client", client]).split())
+
+
+def test_printed_commands_and_workers_get_the_same_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(PROGRAM, "kv.py")
+    given = shlex.join(["env", "AT=a:1", sys.executable, "./kv.py"])
+    assert plugins.system_in(given) == "kv"
+    assert plugins.words("kv") == ["--client", given]
+    assert [(name, len(digest)) for name, digest in plugins.hash_plugins().items()] == [("kv.py", 64)]
+    monkeypatch.chdir("/")
+    del DATABASES["kv"]
+    plugins.load_all()
+    assert "register" in DATABASES["kv"].workloads
+
+
+# The examples, against a Redis with replicas
+
+
+class PythonClient(sunder.Client):
+    """The client of docs/guides/your-database.md."""
+
+    port = 6379
+
+    def open(self, node: sunder.Node) -> None:
+        import redis
+
+        self.db = redis.Redis(node.address, node.port, socket_timeout=1)
+        self.db.ping()
+
+    def read(self, key: str) -> Any:
+        return self.db.get(key)
+
+    def write(self, key: str, value: int) -> None:
+        import redis
+
+        try:
+            self.db.set(key, value)
+        except redis.ReadOnlyError as refusal:
+            raise sunder.Definite(str(refusal)) from None
+
+
+@pytest.fixture(scope="module")
+def go_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if not shutil.which("go"):
+        pytest.skip("no Go here: apt-get install golang")
+    built = tmp_path_factory.mktemp("go") / "client"
+    variables = {**os.environ, "CGO_ENABLED": "0", "GOCACHE": os.environ.get("GOCACHE", f"{built}-cache")}
+    subprocess.run(["go", "build", "-o", built, EXAMPLES / "client.go"], env=variables, check=True)
+    return built
+
+
+@pytest.fixture
+def go_image(go_client: Path) -> Iterator[str]:
+    """An image that has nothing but the client."""
+    with docker_engine() as engine:
+        content = archive({"client": go_client.read_bytes()})
+        engine.api.import_image_from_data(content, "sunder-test-client", "1", ['ENTRYPOINT ["/client"]'])
+        yield "image:sunder-test-client:1"
+        engine.api.remove_image("sunder-test-client:1")
+
+
+FAULTS = """
+- {at: 0.5s, fault: partition, between: [[redis1, redis2], [redis3]], for: 3s}
+- {at: 1s, fault: pause-clients, clients: [0], for: 0.5s}
+- {at: 2s, fault: kill-clients, clients: [1]}
+"""
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("language", ["python", "go_image", "javascript"])
+def test_each_example_proves_the_same_stale_read(
+    language: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if language == "javascript" and not shutil.which("node"):
+        pytest.skip("no Node.js here: apt-get install nodejs")
+    known = {"python": PythonClient, "javascript": f"node {EXAMPLES / 'client.js'}"}
+    client = known.get(language) or request.getfixturevalue(language)
+    node_image()
+    with docker_engine() as engine:
+        monkeypatch.setenv("REDIS", with_packages(engine, ["redis-server"]))
+    compose = str(EXAMPLES / "compose.yaml")
+    result = sunder.run(client=client, compose=compose, faults=FAULTS, time="4s", keys=2, seed=1)
+    assert result.fingerprints == ("linearizability/stale-read",), result
+    assert re.search(r"via redis[23]  get of", str(result))
+    met = {each.name for each in result.obligations if each.status == "met"}
+    assert {"fault:client", "fault:partition"} <= met, result.obligations
+
+
+def test_the_example_in_go_is_short() -> None:
+    assert len((EXAMPLES / "client.go").read_text().splitlines()) <= 60
