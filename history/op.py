@@ -119,6 +119,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""
     seed: int = 0
     nodes: tuple[str, ...] = ()
+    supporting: tuple[str, ...] = ()
+    """Those of the nodes that get faults but no clients, such as coordinators and proxies."""
     guarantees: dict[str, Any] = {}
     """Maps a checker's name to the guarantee that it judges (docs/reference/checkers.md). A checker without a guarantee only
     collects statistics, and reports no anomalies."""
@@ -133,6 +135,11 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The obligations that the user has waived, with the reasons."""
     checkers: tuple[str, ...] = ()
     """The checkers that the user has named. If there are any, no other checker measures anything."""
+
+    @property
+    def serving(self) -> tuple[str, ...]:
+        """The nodes that clients use."""
+        return tuple(node for node in self.nodes if node not in self.supporting)
 
     def __post_init__(self) -> None:
         # A header that was written by hand may name only the world and the database.

@@ -176,7 +176,13 @@ def undo(fault: Disruption) -> Heal:
     return make_heal(fault.heal, getattr(fault, "nodes", ()))
 
 
-def healers(families: tuple[str, ...], nodes: tuple[str, ...]) -> list[Heal]:
+SUPPORT_FAMILIES = ("partition", "network", "kill", "stop", "pause", "throttle", "clock")
+"""The families that can also hit supporting nodes. The others need to know a node's port, files or program."""
+
+
+def healers(
+    families: tuple[str, ...], nodes: tuple[str, ...], supporting: tuple[str, ...] = ()
+) -> list[Heal]:
     """Returns the heals for the end of a run. Together, they undo all faults of these families."""
     needed = {each.heal for each in get_args(Disruption) if each.family in families}
     custom = [
@@ -185,4 +191,10 @@ def healers(families: tuple[str, ...], nodes: tuple[str, ...]) -> list[Heal]:
     # End network faults first, because they may keep a node from starting again.
     first = [each for each in custom if FAMILY[each.family].affects == "links"]
     rest = [each for each in custom if each not in first]
-    return [*first, *(make_heal(heal, nodes) for heal in get_args(WorldHeal) if heal in needed), *rest]
+    of_all = {each.heal for each in get_args(Disruption) if each.family in SUPPORT_FAMILIES}
+    own = [
+        make_heal(heal, nodes + supporting * (heal in of_all))
+        for heal in get_args(WorldHeal)
+        if heal in needed
+    ]
+    return [*first, *own, *rest]

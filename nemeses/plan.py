@@ -14,6 +14,7 @@ from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.fault import (
     DESTRUCTIVE,
     FAMILY,
+    SUPPORT_FAMILIES,
     Disruption,
     Kill,
     Leave,
@@ -78,6 +79,8 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     spares: tuple[str, ...] = ()
     """Nodes that can join the ring."""
+    supporting: tuple[str, ...] = ()
+    """Nodes that no client uses. Only the SUPPORT_FAMILIES hit them."""
     destructible: Callable[[int], tuple[str, ...]] | None = None
     """A function that gets the number of a part of the run, and returns the nodes that destructive faults may hit in
     this part.
@@ -100,7 +103,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
-        found = (*self.nodes, *self.spares)
+        found = (*self.nodes, *self.spares, *(self.supporting if family in SUPPORT_FAMILIES else ()))
         if self.destructible is not None and family in DESTRUCTIVE:
             found = self.destructible(part)
         only_links = FAMILY[family].affects == "links"
@@ -273,7 +276,11 @@ class _Strikes:
         if self._varied and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:
             key = scope.keys[draw("primaries-key", number) % len(scope.keys)]
             disruption = Partition("primaries", partition.block_links("isolate", nodes, (primaries_of(key),)))
-        if scope.leader and name not in DESTRUCTIVE and nodes == scope.nodes:
+        if (
+            scope.leader
+            and name not in DESTRUCTIVE
+            and nodes in (scope.nodes, scope.nodes + scope.supporting)
+        ):
             disruption = self._at_leader(disruption)
         faults = [TimedFault(0, disruption)]
         if isinstance(disruption, Rollback):

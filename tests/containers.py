@@ -7,9 +7,12 @@ from functools import cache
 from pathlib import Path
 
 import msgspec
+import pytest
 from building import program_of
 
+from sunder.harness.common.errors import UsageError
 from sunder.harness.databases.dynamo.database import CONFIG, PEER_PORT, Dynamo
+from sunder.harness.worlds.containers.compose import NO_COMPOSE, find_program
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.program import CODE, Program
@@ -23,6 +26,16 @@ ROOT = Path(__file__).parents[1]
 def node_image() -> str:
     """Builds the node image unless it is there, and returns its tag."""
     return build_node_image()
+
+
+def has_compose() -> bool:
+    try:
+        return bool(find_program())
+    except UsageError:
+        return False
+
+
+needs_compose = pytest.mark.skipif(not has_compose(), reason=NO_COMPOSE)
 
 
 def program(node: str, addresses: Mapping[str, str], code: Path = ROOT) -> Program:

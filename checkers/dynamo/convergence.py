@@ -144,7 +144,7 @@ def _compare_answers(history: History, counts: ConvergenceCounts, measured: Meas
         if o.f == "answer" and o.type == "fail" and o.complete is not None
     }
     undecided: list[str] = []
-    if not counts.keys and len(history.header.nodes) != 1:
+    if not counts.keys and len(history.header.serving) != 1:
         undecided.append("fewer than two nodes answered reads at the end, so no replicas were compared")
     elif measured is not None and not found:
         found += _too_slow(measured, undecided)

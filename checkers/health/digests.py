@@ -66,7 +66,7 @@ class Digests:
     def check(self, history: History) -> Verdict:
         limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9
         before: list[Digest] = []
-        after: dict[str, list[_Answer]] = {node: [] for node in history.header.nodes}
+        after: dict[str, list[_Answer]] = {node: [] for node in history.header.serving}
         for op in history.select_observations(OBSERVATION):
             try:
                 said = msgspec.convert(op.value, Digest)

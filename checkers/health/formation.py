@@ -135,8 +135,8 @@ def serving(history: History) -> tuple[str, ...]:
     """Returns all nodes if each of them served reads before the first fault. Otherwise, returns none."""
     for op in history.select_observations(Formation.name)[:1]:
         with suppress(msgspec.ValidationError):
-            if {*msgspec.convert(op.value, Formed).saw} == {*history.header.nodes}:
-                return history.header.nodes
+            if {*msgspec.convert(op.value, Formed).saw} == {*history.header.serving}:
+                return history.header.serving
     return ()
 
 
@@ -148,7 +148,7 @@ def _proof(history: History) -> Proof:
             f"`{method}` of a new client answered without sending a packet, so this answer came from the client's own "
             "memory. Let it ask the node, and turn off caches and buffers of the driver",
         )
-    if len(history.header.nodes) == 1:
+    if len(history.header.serving) == 1:
         return mark_met(name, "the database has only one node")
     try:
         [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.select_observations(name)]

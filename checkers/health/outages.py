@@ -278,8 +278,8 @@ def _outages(
             gap += 1
     clients = history.header.config.get("concurrency")
     clients = clients if isinstance(clients, int) and clients > 0 else sys.maxsize
-    used = {op.node for op in operations} & {*history.header.nodes}
-    nodes_min = min(len(used or history.header.nodes), clients) // 2 + 1
+    used = {op.node for op in operations} & {*history.header.serving}
+    nodes_min = min(len(used or history.header.serving), clients) // 2 + 1
     for (begin_ns, end_ns, before, after), asked in zip(gaps, waiting, strict=True):
         for part, until_ns in _without_silence(asked, clients, end_ns):
             from_ns = max(begin_ns, part[0].invoke.time)

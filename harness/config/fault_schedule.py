@@ -26,6 +26,7 @@ from sunder.nemeses.fault import (
     FAMILY_OF,
     FAULTS,
     REPLACED,
+    SUPPORT_FAMILIES,
     Action,
     Disruption,
     Quiesce,
@@ -86,7 +87,7 @@ class FaultScript:
                     f"the run ends at {test.time_seconds:g}s, before the fault at {duration_text(entry.at_ns)}: use a longer `time`"
                 )
         budget = Budget.of(test)
-        for event in self.plan(test.nodes, Draws(test.seed)):
+        for event in self.plan(test.all_nodes, Draws(test.seed)):
             if problem := _find_misfit(event.fault, test) or budget.refusal(event.fault):
                 raise self.entries[event.order // SERIES_MAX].wrong(problem)
             if isinstance(event.fault, Quiesce):
@@ -97,6 +98,12 @@ def _find_misfit(fault: Action, test: Test) -> str:
     """Returns why a fault is impossible in a test, or ""."""
     database = test.database
     for name in nodes_in(fault):
+        if (
+            isinstance(fault, Disruption)
+            and fault.family not in SUPPORT_FAMILIES
+            and name in test.supporting_nodes
+        ):
+            return f"{name} is a supporting node, which {fault.family} cannot hit: name one of {', '.join(test.nodes)}"
         if (key := key_of(name)) and key not in (keys := test.workload.keys(test.workload_options)):
             return f"{refuse_unknown('key', key, keys)}; the workload {test.workload.name} uses these"
         if (name == LEADER or group_of(name)) and not database.knows_leader():

@@ -177,6 +177,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             by_file=True,
         ),
     ] = None
+    roles: Annotated[
+        tuple[str, ...] | None,
+        Help(
+            "docker, vm: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
+            "SERVICE=ROLE,...",
+            by_file=True,
+        ),
+    ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()
     """Settings that a file contained, although only the user may choose them (`configuration.read_saved_settings`). They have no effect.

@@ -68,6 +68,7 @@ class Nemesis:
         self._cluster = cluster
         self._test = cluster.test
         self._world = cluster.world
+        self._supporting = cluster.test.supporting_nodes
         self._inspector = inspector
         self._recorder = recorder
         current = {LEADER: lambda: cluster.leader_name or "", LAST: lambda: recorder.answered}
@@ -213,7 +214,7 @@ class Nemesis:
 
     async def heal_all(self) -> None:
         """Ends all faults. Repeats heals of the user's own code for a while, if they do not end their faults."""
-        for heal in faults.healers(self.families, self._world.nodes):
+        for heal in faults.healers(self.families, self._world.nodes, self._supporting):
             deadline_ns = self._world.now_ns() + HEAL_NS_MAX
             done, repeated = await self._inject(heal), False
             while isinstance(heal, EndCustom) and not done.value.verified:

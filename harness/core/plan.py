@@ -27,7 +27,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     names, spares = test.world.name_nodes(database), test.world.name_spares()
     interval_ns = int((test.nemesis_interval_seconds or database.nemesis_interval_seconds) * 1e9)
     if test.script is not None:
-        return [event for event in test.script.plan((*names, *spares), draw) if event.time < test.time_ns]
+        return [event for event in test.script.plan(test.all_nodes, draw) if event.time < test.time_ns]
     if test.creeping_rot:
         return creeping(names, test.time_ns, interval_ns, draw)
     destructive = bool(set(DESTRUCTIVE) & set(test.families))
@@ -38,6 +38,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         nodes=names,
         protected=database.protected,
         spares=spares,
+        supporting=test.supporting_nodes,
         clients=test.concurrency,
         # The first seed chooses these nodes, so that they stay the same if the run continues with another seed.
         destructible=None

@@ -146,7 +146,7 @@ class Session:
         )
 
     def _record_alarms(self) -> None:
-        record_alarms(self.world, self.database, self.nemesis.families, self.processes, self.recorder)
+        record_alarms(self.cluster, self.nemesis.families, self.processes, self.recorder)
 
     def _close(self, is_partial: bool) -> None:
         if self.errors:
@@ -205,7 +205,8 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         has_quorums=test.database.replicas is not None and "formation" not in guaranteed,
         workload=test.workload.name,
         seed=test.seed,
-        nodes=nodes,
+        nodes=(*nodes, *test.supporting_nodes),
+        supporting=test.supporting_nodes,
         guarantees=guaranteed
         | ({"outages": {"seconds_max": limit}} if limit else {})
         | ({"preload": True} if test.preload_mb else {}),

@@ -120,8 +120,17 @@ class Test:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """The names of all nodes. The spare nodes come last."""
+        """The names of the nodes that clients use. The spare nodes come last."""
         return (*self.world.name_nodes(self.database), *self.world.name_spares())
+
+    @property
+    def supporting_nodes(self) -> tuple[str, ...]:
+        """The names of the nodes that get faults but no clients, such as coordinators and proxies."""
+        return self.world.name_supporting_nodes(self.database)
+
+    @property
+    def all_nodes(self) -> tuple[str, ...]:
+        return (*self.nodes, *self.supporting_nodes)
 
     @property
     def families(self) -> tuple[str, ...]:
@@ -134,7 +143,7 @@ class Test:
         """The families that the world and the database must support. A power loss at a point also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ())]
         if self.script and "point" in self.families:
-            written += self.script.plan(self.nodes, Draws(self.seed))
+            written += self.script.plan(self.all_nodes, Draws(self.seed))
         cuts_power = any(isinstance(each.fault, PowerLossAtPoint) for each in written)
         return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power]))
 

@@ -67,6 +67,14 @@ class World:
         """Returns the names of the nodes, without the spare ones."""
         return tuple(f"n{i + 1}" for i in range(self.nodes))
 
+    def name_supporting_nodes(self, database: Database) -> tuple[str, ...]:
+        """Returns the names of further nodes that get faults but no clients, such as coordinators and proxies."""
+        return ()
+
+    def describe_nodes(self, database: Database) -> str:
+        """Says which nodes the world has chosen, if the user may have expected others."""
+        return ""
+
     def name_spares(self) -> tuple[str, ...]:
         return tuple(f"n{self.nodes + i + 1}" for i in range(self.spares))
 
@@ -140,7 +148,9 @@ class RunningWorld(Protocol):
     """The nodes of one run. Times are nanoseconds since `start` returned, from a monotonic clock."""
 
     @property
-    def nodes(self) -> tuple[str, ...]: ...
+    def nodes(self) -> tuple[str, ...]:
+        """The nodes that clients use. The other methods also know the supporting nodes."""
+        ...
 
     @property
     def restart_ns(self) -> int:

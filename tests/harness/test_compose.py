@@ -1,4 +1,4 @@
-"""Reading compose files without the plugin `docker compose`."""
+"""Reading compose files through Docker Compose, choosing the roles of their services, and a run's private copy."""
 
 from __future__ import annotations
 
@@ -8,23 +8,17 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from commands import printed
+from containers import needs_compose
+from foreign_image import Tiny
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.containers.compose_run import ComposeContainers
 from sunder.harness.worlds.containers.foreign import ForeignContainers
-
-
-@pytest.fixture(autouse=True)
-def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Installs a fake `docker` command that has no plugin `compose`."""
-    commands = tmp_path / "commands"
-    commands.mkdir()
-    script = commands / "docker"
-    script.write_text("#!/bin/sh\nexit 1\n")
-    script.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{commands}:/usr/bin:/bin")
-    return script
+from sunder.harness.worlds.containers.roles import choose_roles
 
 
 def read(folder: Path, text: str) -> Project:
@@ -33,131 +27,34 @@ def read(folder: Path, text: str) -> Project:
     return compose.read_project(file)
 
 
-FULL = """
-x-node: &node
-  image: "db:${VERSION:-17}"
-  environment: {SIZE: 3, FAST: true}
-  depends_on: {seed: {condition: service_completed_successfully}}
-services:
-  db1:
-    <<: *node
-    command: ["--name", "db1"]
-    volumes: ["./conf:/etc/db:ro", "data1:/var/lib/db", /tmp/db]
-    ulimits: {nofile: 100}
-    networks: {back: {aliases: [first], ipv4_address: 10.5.0.2}}
-  db2:
-    <<: *node
-    command: --name db2
-    ports: ["5432:5432"]
-    restart: always
-  seed:
-    build: {context: seed, args: [WHO=me]}
-    env_file: seed.env
-    healthcheck: {test: ["CMD", "true"], interval: 1m30s, retries: 4}
-volumes: {data1: {}}
-"""
-
-
-def test_the_usual_keys_become_options_of_the_engine(tmp_path: Path) -> None:
-    (tmp_path / "seed.env").write_text("# a comment\nCOUNT=5 # another one\nexport NAME='a b'\n")
-    project = read(tmp_path, FULL)
-    first, second, seed = project.services.values()
-    assert project.nodes == ("db1", "db2")
-    assert (first.image, first.options["command"]) == ("db:17", ["--name", "db1"])
-    assert first.options["environment"] == {"SIZE": "3", "FAST": "true"}
-    assert first.volumes == (f"{tmp_path}/conf:/etc/db:ro", "data1:/var/lib/db", "/tmp/db")
-    assert first.networks == {"back": {"aliases": ["first"], "ipv4_address": "10.5.0.2"}}
-    assert first.options["ulimits"] == [{"Name": "nofile", "Soft": 100, "Hard": 100}]
-    assert first.after == {"seed": "service_completed_successfully"}
-    assert second.options["command"] == ["--name", "db2"]
-    assert second.networks == {"default": {}}
-    assert seed.build["path"] == f"{tmp_path}/seed" and seed.build["buildargs"] == {"WHO": "me"}
-    assert seed.options["environment"] == {"COUNT": "5", "NAME": "a b"}
-    assert seed.options["healthcheck"]["interval"] == 90_000_000_000
-
-
-def test_a_service_with_replicas_becomes_several_nodes(tmp_path: Path) -> None:
+@needs_compose
+def test_compose_resolves_the_file_and_each_replica_becomes_a_service(tmp_path: Path) -> None:
+    (tmp_path / ".env").write_text("VERSION=17\n")
+    (tmp_path / "other.yaml").write_text("services: {db: {image: 'db:${VERSION}', deploy: {replicas: 2}}}")
     text = """
+name: shop
+include: [other.yaml]
 services:
-  db: {image: "db:17", deploy: {replicas: 3}}
-  client: {image: client, depends_on: {db: {condition: service_healthy}}}
+  web: {image: web, container_name: front, depends_on: {db: {condition: service_healthy}}}
+  bench: {image: bench, profiles: [bench]}
 """
-    project = read(tmp_path, text)
-    assert project.nodes == ("db-1", "db-2", "db-3")
-    assert project.services["db-3"].networks == {"default": {"aliases": ["db"]}}
-    assert project.services["client"].after == dict.fromkeys(project.nodes, "service_healthy")
+    services = read(tmp_path, text).services
+    assert [*services] == ["db-1", "db-2", "web"]
+    assert services["db-2"]["image"] == "db:17"
+    assert services["db-2"]["networks"] == {"default": {"aliases": ["db", "shop-db-2"]}}
+    assert services["web"]["networks"] == {"default": {"aliases": ["web", "front"]}}
+    assert [*services["web"]["depends_on"]] == ["db-1", "db-2"]
 
 
-@pytest.mark.parametrize(
-    ("volume", "copies"),
-    [
-        ("./data:/data", {"/data": "data"}),
-        ("./db.conf:/etc/db.conf:rw", {"/etc/db.conf": "db.conf"}),
-        ({"type": "bind", "source": "./data", "target": "/data"}, {"/data": "data"}),
-        ("/devel/data:/data", {"/data": "/devel/data"}),
-        ("/run/project/data:/data", {"/data": "/run/project/data"}),
-        ("/run/media/me/disk/data:/data", {"/data": "/run/media/me/disk/data"}),
-        ("/media/disk/data:/data", {"/data": "/media/disk/data"}),
-        ("/dev/shm/project/data:/data", {"/data": "/dev/shm/project/data"}),
-        ("./data:/data:ro", {}),
-        ({"type": "bind", "source": "./data", "target": "/data", "read_only": True}, {}),
-        ("data:/data", {}),
-        ("/data", {}),
-        ("/sys/fs/cgroup:/sys/fs/cgroup", {}),
-        ("/dev/shm:/dev/shm", {}),
-    ],
-)
-def test_a_run_copies_files_that_the_database_could_change(
-    volume: object, copies: dict[str, str], tmp_path: Path
-) -> None:
-    [service] = read(
-        tmp_path, json.dumps({"services": {"db": {"image": "x", "volumes": [volume]}}})
-    ).services.values()
-    assert service.copies == {target: tmp_path / source for target, source in copies.items()}
-    assert len(service.volumes) == (not copies)
-
-
-@pytest.mark.parametrize(
-    ("written", "read_as"),
-    [
-        ("$ONE", "1"),
-        ("${ONE}", "1"),
-        ("${NONE:-usual}", "usual"),
-        ("${EMPTY:-usual}", "usual"),
-        ("${EMPTY-usual}", ""),
-        ("${ONE:+set}", "set"),
-        ("${NONE:+set}", ""),
-        ("$$ONE", "$ONE"),
-    ],
-)
-def test_variables_are_replaced(
-    written: str, read_as: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("ONE", "1")
-    (tmp_path / ".env").write_text("ONE=overridden\nEMPTY=\n")
-    project = read(tmp_path, f"services: {{db: {{image: x, hostname: '{written}'}}}}")
-    assert project.services["db"].options["hostname"] == read_as
-
-
+@needs_compose
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("a: 1", "has no services: give a compose file"),
-        ("services: {db: {image: x, deploy: {replicas: 0}}}", "has no services: give a compose file"),
-        (
-            "services: {db: {image: x, deploy: {replicas: many}}}",
-            "`replicas` of the service db must be a number",
-        ),
-        ("services: {db: {command: x}}", "the service db has no image"),
-        (
-            "services: {db: {image: x, secrets: [a]}}",
-            "the service db uses `secrets`, which sunder does not support",
-        ),
+        ("services: {db: {image: x, deploy: {replicas: 0}}}", "has no service that starts"),
         (
             "services: {db: {image: '${NOT_SET:?say which}'}}",
-            "needs the environment variable NOT_SET: say which",
+            "Docker Compose cannot read .*NOT_SET.*say which",
         ),
-        ("services: {db: {image: x, env_file: lost}}", "there is no .*lost, which the service db needs"),
     ],
 )
 def test_a_file_that_cannot_be_used_is_one_sentence(text: str, problem: str, tmp_path: Path) -> None:
@@ -165,14 +62,130 @@ def test_a_file_that_cannot_be_used_is_one_sentence(text: str, problem: str, tmp
         read(tmp_path, text)
 
 
-def test_the_plugin_resolves_the_file_first(tmp_path: Path, docker: Path) -> None:
-    resolved = (
-        '{"name": "x", "services": {"db": {"image": "db:1", "command": null, "networks": {"default": null}}}}'
-    )
-    docker.write_text(f"#!/bin/sh\n[ \"$2\" = -f ] && echo '{resolved}'\n")
-    project = read(tmp_path, "include: [other.yaml]")
-    assert project.services["db"].image == "db:1"
-    assert project.services["db"].networks == {"default": {}}
+def test_a_user_without_compose_gets_one_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "compose.yaml").write_text("services: {db: {image: x}}")
+    (tmp_path / "docker-compose").write_text("#!/bin/sh\nexit 1  # as version 1 does\n")
+    (tmp_path / "docker-compose").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    monkeypatch.setattr(compose, "PLUGIN_FOLDERS", ())
+    monkeypatch.setitem(DATABASES, "tiny", Tiny)
+    said = printed(["run", "--system", "tiny", "--compose", str(tmp_path / "compose.yaml")], 254).err
+    assert "needs Docker Compose 2 or later, which is not installed" in " ".join(said.split())
+
+
+def project_of(text: str, **more: dict[str, Any]) -> Project:
+    """Makes a project from words such as `db1,db2@postgres:5432`: services, their image, and a port that they publish."""
+    services: dict[str, Any] = {}
+    for word in text.split():
+        names, _, rest = word.partition("@")
+        image, _, port = rest.partition(":")
+        ports = [{"target": int(port)}] if port else []
+        for name in names.split(","):
+            services[name] = {
+                "image": image,
+                "ports": ports,
+                "networks": {"default": {}},
+                **more.get(name, {}),
+            }
+    return Project(services=services, networks={"default": {}, "back": {}})
+
+
+def list_roles(project: Project, *named: str) -> list[str]:
+    roles = choose_roles(project, 5432, named)
+    return [" ".join(name for name in roles if roles[name] == role) for role in ("node", "support", "other")]
+
+
+@pytest.mark.parametrize(
+    ("services", "nodes", "supporting", "others"),
+    [
+        ("db1,db2,init@db", "db1 db2", "", "init"),
+        ("primary,replica-1,replica-2@db", "primary replica-1 replica-2", "", ""),
+        ("db1@old db2@new web@grafana", "db1 db2", "", "web"),
+        ("broker@db:5432 zoo1,zoo2,zoo3@zookeeper:2181", "broker", "zoo1 zoo2 zoo3", ""),
+        ("sql1,sql2@db:5432 kv1,kv2,kv3@db lb@haproxy:80", "sql1 sql2", "kv1 kv2 kv3 lb", ""),
+    ],
+)
+def test_the_roles_follow_from_names_and_ports(
+    services: str, nodes: str, supporting: str, others: str
+) -> None:
+    assert list_roles(project_of(services)) == [nodes, supporting, others]
+
+
+def test_a_service_whose_end_another_one_awaits_gets_no_faults() -> None:
+    waiting = {"depends_on": {"certs": {"condition": "service_completed_successfully"}}}
+    assert list_roles(project_of("db,certs@db", db=waiting)) == ["db", "", "certs"]
+
+
+@pytest.mark.parametrize(
+    ("services", "question"),
+    [
+        ("etcd1,etcd2,etcd3,pg1,pg2@all", "are the nodes that clients use: .* --roles pg1=node,pg2=node"),
+        ("pg1,pg2@db front@haproxy:5432", "are the nodes that clients use"),
+        ("pg1,pg2@db:5432 magic@db", "whether faults should hit magic: .* --roles magic=other"),
+    ],
+)
+def test_sunder_asks_if_the_roles_are_not_clear(services: str, question: str) -> None:
+    with pytest.raises(UsageError, match=question):
+        list_roles(project_of(services))
+
+
+def test_the_user_names_the_nodes() -> None:
+    project = project_of("etcd1,etcd2,pg1,pg2,magic@all")
+    assert list_roles(project, "pg*=node") == ["pg1 pg2", "etcd1 etcd2", "magic"]
+    assert list_roles(project, "*=support", "pg1=node") == ["pg1", "etcd1 etcd2 pg2 magic", ""]
+    with pytest.raises(UsageError, match="unknown service 'pg3'"):
+        list_roles(project, "pg3=node")
+    with pytest.raises(UsageError, match="write pg1=ROLE"):
+        list_roles(project, "pg1")
+
+
+@pytest.mark.parametrize(
+    ("second", "problem"),
+    [
+        ({"network_mode": "host"}, "has `network_mode: host`"),
+        ({"networks": {"back": {}}}, "shares no network"),
+    ],
+)
+def test_a_node_needs_a_network_for_its_faults(second: dict[str, Any], problem: str) -> None:
+    with pytest.raises(UsageError, match=f"db2 {problem}"):
+        list_roles(project_of("db1,db2@db", db2=second))
+
+
+@pytest.mark.parametrize(
+    ("source", "read_only", "is_copied"),
+    [
+        ("/devel/data", (False, False), True),
+        ("/devel/data", (False, True), True),
+        ("/run/project/data", (False, False), True),
+        ("/run/media/me/disk/data", (False, False), True),
+        ("/dev/shm/project/data", (False, False), True),
+        ("/devel/data", (True, True), False),
+        ("/sys/fs/cgroup", (False, False), False),
+        ("/dev/shm", (False, False), False),
+    ],
+)
+def test_services_share_a_copy_of_a_directory_that_one_of_them_could_change(
+    source: str, read_only: tuple[bool, bool], is_copied: bool, tmp_path: Path
+) -> None:
+    services = {
+        name: {"volumes": [{"type": "bind", "source": source, "target": "/files", "read_only": each}]}
+        for name, each in zip("ab", read_only, strict=True)
+    }
+    roles = dict.fromkeys(services, "node")
+    run: Any = ComposeContainers(Project(services=services), roles, "", tmp_path, start_seconds=1)
+    [a], [b] = (each["volumes"] for each in run._make_private_copy().services.values())
+    assert (a["type"], a["source"]) == (b["type"], b["source"])
+    assert a["type"] == ("volume" if is_copied else "bind")
+
+
+def test_a_volume_cannot_lead_to_the_data_of_the_user(tmp_path: Path) -> None:
+    volumes = {
+        "old": {"external": True, "name": "mine"},
+        "bound": {"driver_opts": {"o": "bind", "device": "/mine"}},
+    }
+    run: Any = ComposeContainers(Project(volumes=volumes), {}, "", tmp_path, start_seconds=1)
+    assert "mine" not in json.dumps(run._make_private_copy().volumes)
 
 
 def test_disk_faults_cannot_change_a_read_only_file_of_the_user(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 import pytest
 from building import declared_by
-from containers import node_image
+from containers import needs_compose, node_image
 from foreign_image import Tiny
 from msgspec.structs import replace
 
@@ -203,6 +203,7 @@ def test_the_machine_gets_the_release_of_a_database(monkeypatch: pytest.MonkeyPa
         assert {"root/old/etcd", f"{at_home}/new/etcd".lstrip("/")} <= {*tar.getnames()}
 
 
+@needs_compose
 def test_the_machine_gets_the_folders_that_services_mount(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -213,32 +214,17 @@ def test_the_machine_gets_the_folders_that_services_mount(
     (tmp_path / "conf").mkdir()
     file = tmp_path / "compose.yaml"
     volumes = ["./conf:/etc/db:ro", "./conf:/copy", "named:/data", "/dev/null:/null"]
-    file.write_text(json.dumps({"services": {"n1": {"image": "db:8@sha256:12ab", "volumes": volumes}}}))
+    file.write_text(
+        json.dumps(
+            {"services": {"n1": {"image": "db:8@sha256:12ab", "volumes": volumes}}, "volumes": {"named": {}}}
+        )
+    )
     project, ids, folders = images.find_images(compose.read_project(file))
     assert ids == {"db:12ab": "id of db:8@sha256:12ab"}
     assert folders == {"/opt/sunder/files/0": tmp_path / "conf"}
-    assert project.services["n1"].image == "db:12ab"
-    assert project.services["n1"].volumes == (
-        "/opt/sunder/files/0:/etc/db:ro",
-        "named:/data",
-        "/dev/null:/null",
-    )
-    assert project.services["n1"].copies == {"/copy": Path("/opt/sunder/files/0")}
-
-
-def test_the_machine_has_the_same_nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(
-        "sunder.harness.worlds.containers.engine.engine", lambda _: SimpleNamespace(close=lambda: None)
-    )
-    monkeypatch.setattr(images, "build_service_image", lambda _client, service: f"built for {service.name}")
-    monkeypatch.setattr(images, "_id", lambda _client, name: f"id of {name}")
-    file = tmp_path / "compose.yaml"
-    proxy, db = {"image": "proxy"}, {"build": "."}
-    file.write_text(json.dumps({"services": {"a": proxy, "n1": db, "n2": db, "n3": db, "b": proxy}}))
-    before = compose.read_project(file)
-    after, ids, _ = images.find_images(before)
-    assert after.nodes == before.nodes == ("n1", "n2", "n3")
-    assert ids == {"built:n1": "built for n1", "proxy": "id of proxy"}
+    assert project.services["n1"]["image"] == "db:12ab"
+    sources = [each["source"] for each in project.services["n1"]["volumes"]]
+    assert sources == ["/opt/sunder/files/0", "/opt/sunder/files/0", "named", "/dev/null"]
 
 
 def test_running_containers_cannot_repeat(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -261,7 +261,10 @@ def test_a_service_gets_the_address_in_its_compose_file(
 ) -> None:
     file, wanted = tmp_path / "compose.yaml", "10.97.3.2"
     fixed = f"{{image: {IMAGE}, networks: {{back: {{ipv4_address: {wanted}}}}}}}"
-    file.write_text(f"services: {{a: {fixed}, b: {{image: {IMAGE}, networks: [back]}}}}")
+    file.write_text(
+        f"services: {{a: {fixed}, b: {{image: {IMAGE}, networks: [back]}}}}\n"
+        "networks: {back: {ipam: {config: [{subnet: 10.97.3.0/24}]}}}"
+    )
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
     world = build_world(resolve({"system": "tiny", "compose": str(file), "nemesis": "none"}))
     assert isinstance(world, NodesWorld)

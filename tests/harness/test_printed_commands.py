@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from commands import python
+from containers import needs_compose
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.campaign import DATABASE
@@ -70,8 +71,8 @@ def shown(at: Path, words: list[str], **variables: str) -> dict[str, str]:
         "--preset strict",
         "--system txdb --workload append",
         "--client client.py --containers db1,db2",
-        "--client client.py --compose compose.yaml",
-        "--client client.py --compose compose.yaml --world vm",
+        pytest.param("--client client.py --compose compose.yaml", marks=needs_compose),
+        pytest.param("--client client.py --compose compose.yaml --world vm", marks=needs_compose),
         "--world ssh --hosts hosts.yaml",
         "--faults plan.yaml",
     ],

@@ -14,6 +14,7 @@ from unittest import SkipTest
 import msgspec
 import pytest
 from commands import printed, refused
+from containers import needs_compose
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config import configuration, plugins
@@ -379,6 +380,7 @@ class Client(sunder.Client):
 """
 
 
+@needs_compose
 def test_an_emitted_test_loads_the_client_and_the_compose_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

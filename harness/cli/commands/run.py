@@ -45,7 +45,7 @@ GROUPS = {
     "What to test": "system options client plugins workload checkers waive vary preset mutant",
     "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
-    "Where it runs": "world nodes spares hosts compose containers leave_running",
+    "Where it runs": "world nodes spares hosts compose roles containers leave_running",
     "Kubernetes": "kubernetes manifest context namespace service operator helper_image",
     "Results": "seed runs as_json dry_run config names helps",
 }
@@ -180,7 +180,8 @@ def announce(settings: Settings) -> None:
     """Prints the main settings of a run before it starts."""
     mutant = f", with the planted bug {settings.mutant}" if settings.mutant else ""
     faults = ", ".join(settings.nemesis) or "none"
-    nodes = count(len(make_test(settings).nodes) - settings.spares, "node")
+    test = make_test(settings)
+    nodes = count(len(test.nodes) - settings.spares, "node")
     spare = f" and {settings.spares} spare" if settings.spares else ""
     of = "" if settings.system == BUILT_IN else f" of {settings.system}"
     screen.prose(
@@ -188,6 +189,8 @@ def announce(settings: Settings) -> None:
         f"{settings.time_seconds:g} s in {settings.world}{mutant}; seed {settings.seed}",
         sys.stderr,
     )
+    if chosen := test.world.describe_nodes(test.database):
+        screen.prose(chosen, sys.stderr)
     if not find_world(settings.world).deterministic:
         screen.note(
             "The seed repeats the operations and faults of this run. On real nodes their timing and order still vary."

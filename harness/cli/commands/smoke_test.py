@@ -15,7 +15,7 @@ from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.world import World
 from sunder.harness.results.wording import count
 
-PLACES = ("compose", "containers", "kubernetes", "manifest", "context", "namespace", "options")
+PLACES = ("compose", "roles", "containers", "kubernetes", "manifest", "context", "namespace", "options")
 """The settings that say where the database runs, and its options."""
 
 
@@ -39,6 +39,8 @@ def try_(file: str, **flags: Any) -> int:
     settings = configuration.resolve({**flags, "system": name, "nemesis": "kill", "seed": 1})
     cluster = Cluster.open(build_test(settings))
     world, system = cluster.world, cluster.database
+    if chosen := cluster.test.world.describe_nodes(system):
+        screen.prose(chosen)
     working = world.run(try_database(cluster, print_step))
     if not working:
         return exits.INVALID
@@ -48,6 +50,7 @@ def try_(file: str, **flags: Any) -> int:
         else []
     )
     own = configuration.own_flags(configuration.own_settings(settings))
+    own += ["--roles", ",".join(settings.roles)] if settings.roles else []
     command = shlex.join(["sunder", "run", "--client", file, *own, *size])
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(

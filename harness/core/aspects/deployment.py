@@ -13,6 +13,9 @@ class Deployment:
     """The Docker image of a node. The image needs no shell and no tools."""
     compose: ClassVar[str] = ""
     """The path of a compose file, relative to the Python file with this class."""
+    roles: ClassVar[Mapping[str, str]] = {}
+    """The roles of the compose file's services, such as `{"db*": "node", "zookeeper": "support", "web": "other"}`.
+    Nodes get clients and faults, supporting nodes only faults. sunder chooses the roles that are not named."""
     packages: ClassVar[tuple[str, ...]] = ()
     """Debian packages or Maven artifacts that contain the database. `command` then starts the nodes."""
     start: ClassVar[str] = ""

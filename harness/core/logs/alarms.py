@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
-from sunder.harness.core.database import Database
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.logs import log_lines, stack_traces
-from sunder.harness.core.world import Output, RunningWorld
+from sunder.harness.core.world import Output
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Processes, Remark
 from sunder.history.recorder import Recorder
 
@@ -530,20 +530,20 @@ def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict
 
 
 def record_alarms(
-    world: RunningWorld,
-    database: Database,
+    cluster: Cluster,
     families: Sequence[str],
     processes: Sequence[Processes],
     recorder: Recorder,
 ) -> None:
     """Records the exits of the nodes' processes, and the alarms in their logs. Call this after the nodes have stopped."""
+    world, database = cluster.world, cluster.database
     exits = [each for seen in processes for each in seen.exits]
     for seen in processes:
         recorder.observe("processes", seen)
     began_ns = world.summary().began_ns
     matches: dict[str, list[Match]] = {}
     more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
-    for node in sorted(world.nodes):
+    for node in sorted([*world.nodes, *cluster.test.supporting_nodes]):
         output = world.output(node)
         found = scan(
             output,

@@ -1,6 +1,4 @@
-"""Runs nodes in images that sunder did not build: from a compose file, from a single image, or in containers that
-are already running.
-"""
+"""Runs nodes in images that sunder did not build: in new containers of one image, or in containers that already run."""
 
 from __future__ import annotations
 
@@ -15,15 +13,11 @@ from typing import Any
 
 import docker.errors
 import docker.types
-import msgspec
 
 from sunder.harness.common import limits
 from sunder.harness.common.processes import is_alive
-from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.world import Support
-from sunder.harness.worlds.containers.compose import Service
 from sunder.harness.worlds.containers.engine import (
-    BUILD_S,
     COPY_S,
     GUARD,
     GUARDS_LABEL,
@@ -45,9 +39,6 @@ from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive, pack
-
-CONDITION_S = 120.0
-"""The maximum time to wait for a service that other services depend on."""
 
 POLL_S = 0.1
 HELPER_RIGHTS = ("NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE")
@@ -121,20 +112,17 @@ class ForeignContainers(Containers):
             self._folder.mkdir(parents=True, exist_ok=True)
             await self._create(self._wait_for_others)
             return await self._create(self._find)
-        addresses = await super().prepare()
-        waiting = {name: each for name, each in self._services.items() if each.image or each.build}
-        while waiting:
-            ready = [each for each in waiting.values() if not waiting.keys() & each.after.keys()]
-            if not ready:
-                raise DockerProblem(f"The services {', '.join(waiting)} depend on each other in a circle.")
-            await concurrently(self._create(self._start, each) for each in ready)
-            for each in ready:
-                del waiting[each.name]
-        return addresses
+        return await super().prepare()
 
     async def machine(self, node: str, program: Program) -> ContainerNode:
-        if node not in self._ids:
-            await self._create(self._start, _service(node, program))
+        if not self._running:
+            await self._create(self._start, node, program)
+        made = await self._attach(node, program)
+        await made.launch()  # the container has a network only while it is running
+        return made
+
+    async def _attach(self, node: str, program: Program) -> ContainerNode:
+        """Gives a node's container its helper."""
         try:
             client, helper = await self._create(self._make_helper, node)
         except docker.errors.APIError as trouble:
@@ -148,7 +136,6 @@ class ForeignContainers(Containers):
             ) from None
         made = ContainerNode(node, self._addresses[node], program, self._ids[node], client, helper)
         made.replace_container = lambda program: self._create(self._replace, node, program)
-        await made.launch()  # the container has a network only while it is running
         return made
 
     def _replace(self, node: str, program: Program) -> str:
@@ -160,10 +147,8 @@ class ForeignContainers(Containers):
             old = self._ids[node]
             self._earlier_logs[node] = self._log_of(api, node)
             api.rename(old, f"sunder-{self.run_id}-{node}-{len(self._earlier_logs[node])}")
-            service = _service(node, program)
-            options = {**service.options, "volumes_from": [old]}
             try:
-                made = self._make(client, program.image, msgspec.structs.replace(service, options=options))
+                made = self._make_of_image(client, node, program, volumes_from=[old])
             except docker.errors.APIError as trouble:
                 raise NotReady(f"{node} cannot run {program.image}: {trouble.explanation}") from None
             api.remove_container(old, force=True)  # keeps the volumes
@@ -207,14 +192,15 @@ class ForeignContainers(Containers):
             )
         return self._earlier_logs.get(node, b"") + log
 
-    def _make(self, client: Engine, image: str, service: Service) -> str:
-        """Also gives each node a file for the Antithesis SDK, if its files can be changed."""
-        environment: dict[str, str] = service.options.get("environment") or {}
-        if service.name not in self._nodes or service.options.get("read_only") or SDK_OUTPUT in environment:
-            return super()._make(client, image, service)
-        options = {**service.options, "environment": {**environment, SDK_OUTPUT: SDK_FILE}}
-        made = super()._make(client, image, msgspec.structs.replace(service, options=options))
+    def _make_of_image(self, client: Engine, node: str, program: Program, **options: Any) -> str:
+        """Creates a container that runs the program in the program's image. It gets a file for the Antithesis SDK."""
+        words = program.command
+        options |= {"command": words if isinstance(words, str) else list(words)} if words else {}
+        options |= {"hostname": node, "environment": {SDK_OUTPUT: SDK_FILE, **program.environment}}
+        made = self._make(client, program.image, node, options)
         client.api.put_archive(made, "/", archive({SDK_FILE: b""}, 0o666))
+        if program.files:
+            client.api.put_archive(made, "/", archive(program.files))
         return made
 
     def release(self) -> None:
@@ -256,56 +242,33 @@ class ForeignContainers(Containers):
                     raise DockerProblem(
                         f"The container {node} is not running in a Docker network with IPv4: start it, or connect it to such a network."
                     )
+                networks = seen["NetworkSettings"]["Networks"].values()
+                for name in {
+                    node,
+                    seen["Config"]["Hostname"],
+                    *(a for n in networks for a in n["Aliases"] or ()),
+                }:
+                    self.names.setdefault(name, []).append(self._addresses[node])
         return dict(self._addresses)
 
-    def _start(self, service: Service) -> None:
-        with open_engine() as client:
-            self._wait_for(client, service)
-            # Build the image even if it exists, because the existing image may be older than its source files.
-            image = build_service_image(client, service) if service.build else service.image
-            try:
-                made = self._make(client, image, self._with_data(service))
-                self._ids[service.name] = made
-                client.api.start(made)
-            except docker.errors.APIError as trouble:
-                raise NotReady(
-                    f"{service.name} could not be started: {trouble.explanation}. If its image is missing, run `docker pull {image}`."
-                ) from None
-
-    def _with_data(self, service: Service) -> Service:
-        """Keeps the files of a database in memory, unless the service already has a volume for them."""
-        is_node = service.name in self._nodes and self._data
-        if not is_node or any(_covers(each, self._data) for each in service.volumes):
-            return service
-        tmpfs = {"type": "tmpfs", "device": "tmpfs", "o": f"size={self._data_mb}m"}
+    def _start(self, node: str, program: Program) -> None:
+        """Starts a node's container. The files of the database are kept in memory."""
         mount = docker.types.Mount(
             self._data,
-            f"sunder-{self.run_id}-{service.name}-data",
+            f"sunder-{self.run_id}-{node}-data",
             labels=labels(self.run_id, keep=self._leave_running),
-            driver_config=docker.types.DriverConfig("local", tmpfs),
+            driver_config=docker.types.DriverConfig("local", make_tmpfs(self._data_mb)),
         )
-        copies = {target: source for target, source in service.copies.items() if target != self._data}
-        return msgspec.structs.replace(service, copies=copies, options={**service.options, "mounts": [mount]})
-
-    def _wait_for(self, client: Engine, service: Service) -> None:
-        """Waits until this service's dependencies are healthy or have exited, as the compose file requires."""
-        deadline = time.monotonic() + CONDITION_S
-        for name, condition in service.after.items():
-            while condition != "service_started":
-                state: dict[str, Any] = client.api.inspect_container(self._ids[name])["State"]
-                if condition == "service_healthy" and state.get("Health", {}).get("Status") == "healthy":
-                    break
-                if not state["Running"]:
-                    if condition == "service_completed_successfully" and state["ExitCode"] == 0:
-                        break
-                    raise NotReady(
-                        f"{name} exited with status {state['ExitCode']}, but {service.name} needs it."
-                    )
-                if time.monotonic() > deadline:
-                    raise NotReady(
-                        f"{service.name} waited {CONDITION_S:g} s for {name}: check the health check of {name}."
-                    )
-                time.sleep(POLL_S)
+        with open_engine() as client:
+            try:
+                self._ids[node] = self._make_of_image(
+                    client, node, program, mounts=[mount] * bool(self._data)
+                )
+                client.api.start(self._ids[node])
+            except docker.errors.APIError as trouble:
+                raise NotReady(
+                    f"{node} could not be started: {trouble.explanation}. If its image is missing, run `docker pull {program.image}`."
+                ) from None
 
     def _make_helper(self, node: str) -> tuple[Engine, str]:
         client = engine()
@@ -353,10 +316,10 @@ class ForeignContainers(Containers):
         binds: list[str] = []
         for mount in api.inspect_container(self._ids[node])["Mounts"]:
             place = mount["Destination"]
-            is_related = _covers(place, self._data) or _covers(self._data, place)
+            is_related = covers(place, self._data) or covers(self._data, place)
             if not is_related or (Disks not in self._mechanisms and place != self._data):
                 continue
-            if place != self._data and any(_covers(place, each) or _covers(each, place) for each in PROGRAMS):
+            if place != self._data and any(covers(place, each) or covers(each, place) for each in PROGRAMS):
                 raise DockerProblem(
                     f"{node} keeps its data in a volume at {place}, which also contains other files: mount a volume at {self._data}."
                 )
@@ -375,23 +338,11 @@ def _guard_of(client: Engine, container: str) -> dict[str, str] | None:
     return helpers[0]["Labels"] if helpers else None
 
 
-def _service(node: str, program: Program) -> Service:
-    """Returns the service that runs a node's program in the program's image."""
-    words = program.command
-    command = {"command": words if isinstance(words, str) else list(words)} if words else {}
-    options = {"hostname": node, "environment": program.environment, **command}
-    return Service(name=node, image=program.image, options=options, files=program.files)
+def make_tmpfs(size_mb: int) -> dict[str, str]:
+    """Returns the options of a volume in memory."""
+    return {"type": "tmpfs", "device": "tmpfs", "o": f"size={size_mb}m"}
 
 
-def build_service_image(client: Engine, service: Service) -> str:
-    """Builds the image of a service, and returns its ID. Raises DockerProblem if this fails."""
-    try:
-        return client.images.build(rm=True, timeout=BUILD_S, **service.build)[0].id
-    except (docker.errors.BuildError, docker.errors.APIError, TypeError) as trouble:
-        raise DockerProblem(f"The image of {service.name} could not be built: {trouble}") from None
-
-
-def _covers(volume: str, directory: str) -> bool:
-    """Whether a volume such as `NAME:PATH:ro` contains this directory."""
-    path = volume.split(":")[1] if ":" in volume else volume
-    return f"{directory}/".startswith(f"{path.rstrip('/')}/")
+def covers(place: str, directory: str) -> bool:
+    """Whether a volume at this place contains the directory."""
+    return f"{directory}/".startswith(f"{place.rstrip('/')}/")

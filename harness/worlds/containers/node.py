@@ -25,7 +25,14 @@ from sunder.harness.worlds.containers.engine import (
     call_async,
     open_engine,
 )
-from sunder.harness.worlds.nodes.node import POLL_S_MAX, SHARED_FOLDERS, NotReady, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import (
+    POLL_S_MAX,
+    SHARED_FOLDERS,
+    NotReady,
+    RunningNode,
+    connection_problem,
+    reason_in,
+)
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.harness.worlds.processes import Signal
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
@@ -34,6 +41,9 @@ SDK_FILE = "/sunder-assertions.jsonl"
 """The file in a container to which the Antithesis SDK writes. The SDK empties it at each start."""
 
 EVENT_ATTEMPTS = 3
+
+STEADY_S = 20.0
+"""A program counts as started if it has run for this long without opening its port. Without a port, a tenth suffices."""
 
 HARMLESS = ("1", "10", "12")
 """The numbers of SIGHUP, SIGUSR1 and SIGUSR2, which usually tell a program to read its settings or to open its logs again."""
@@ -121,6 +131,24 @@ class ContainerNode(RunningNode):
             raise NotReady(f"{self.name} could not be started: {trouble.explanation}") from None
         # The new process may have exited already. Then only the state before the start shows that there was one.
         return await self._has_new_process() or self._has_ended
+
+    async def await_last_restart(self, began_ns: int) -> None:
+        """Waits until the container stays up. A program may exit until its peers are ready, and the engine restarts it.
+
+        Notes all exits since the wall-clock time `began_ns`. Raises NotReady if the engine gives up.
+        """
+        self._exited_ns, self._began = began_ns, began_ns // 10**9
+        steady_s, pid, since = STEADY_S if self.program.port else STEADY_S / 10, 0, time.monotonic()
+        while True:
+            seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
+            if not seen["Running"]:
+                raise NotReady(f"{self.name} exited with status {seen['ExitCode']}; {await self.log_end()}")
+            if not pid or pid != seen["Pid"]:
+                pid, since = seen["Pid"], time.monotonic()
+            is_open = self.program.port and not await connection_problem(*self.endpoint)
+            if is_open or time.monotonic() > since + steady_s:
+                return await self._ask(self._note_exits)
+            await asyncio.sleep(POLL_S_MAX)
 
     async def change(self, program: Program) -> None:
         assert self.replace_container is not None, self.name

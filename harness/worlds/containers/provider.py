@@ -4,14 +4,11 @@ import contextlib
 import logging
 import os
 import secrets
-import tarfile
+import time
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Network
 from pathlib import Path
-from tempfile import TemporaryFile
-from threading import Lock
 from typing import Any, TypeVar
-from zlib import crc32
 
 import docker.errors
 import docker.types
@@ -20,10 +17,10 @@ from sunder.harness.common import processes, scratch
 from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers import image
-from sunder.harness.worlds.containers.compose import DEFAULT, Project, Service
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     LOOK_S,
+    OWNER_LABEL,
     UNCONFINED,
     ContainerShell,
     DockerProblem,
@@ -40,12 +37,15 @@ from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import LOG, Program
-from sunder.harness.worlds.nodes.provider import Provider, archive
+from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.remote import Remote
 
 T = TypeVar("T")
 
 LOGGER = logging.getLogger(__name__)
+
+DEFAULT = "default"
+"""The name of the network, unless a compose file names others."""
 
 
 class Containers(Provider):
@@ -55,7 +55,6 @@ class Containers(Provider):
         image_tag: str,
         run_folder: Path,
         *,
-        project: Project | None = None,
         families: tuple[str, ...] = (),
         leave_running: bool = False,
         isolated: bool = True,
@@ -66,16 +65,11 @@ class Containers(Provider):
         """
         super().__init__(nodes, run_folder)
         self._image = image_tag
-        self._services = {node: Service(name=node) for node in self._nodes} | (project or Project()).services
-        """The service that runs in each container. Helper containers are not listed."""
         self._mechanisms = diagnosis.select_mechanisms(families)
         self._leave_running = leave_running
         self._isolated = isolated
-        self._subnets: dict[str, IPv4Network] = {}
         self._addresses: dict[str, str] = {}
         self._clients: list[Engine] = []
-        self._copied: set[Path] = set()
-        self._copying = Lock()
         self._is_clean = True
         """Whether the engine has no containers or networks of this run."""
         self._has_faults = True
@@ -85,17 +79,13 @@ class Containers(Provider):
         return examine_containers(self._image).supports
 
     async def prepare(self) -> dict[str, str]:
-        """Creates the networks, and returns the nodes' addresses. Raises DockerProblem if this fails."""
+        """Creates the network, and returns the nodes' addresses. Raises DockerProblem if this fails."""
         await self._create(self._check_engine)
         self._folder.mkdir(parents=True, exist_ok=True)
-        networks = dict.fromkeys(name for each in self._services.values() for name in each.networks)
-        for number, name in enumerate(networks):
-            self._subnets[name] = await self._create(self._make_subnet, name, number)
-        nodes = [self._services[node] for node in self._nodes]
-        shared = [name for name in networks if all(name in node.networks for node in nodes)]
-        network = next(iter([*shared, *networks]))
-        self._addresses = {name: self._address(name, network) for name in self._services}
-        return {node: self._addresses[node] for node in self._nodes}
+        subnet = await self._create(self._make_subnet, DEFAULT, 0)
+        self._addresses = {node: str(subnet[-2 - number]) for number, node in enumerate(self._nodes)}
+        self.names.update((node, [address]) for node, address in self._addresses.items())
+        return dict(self._addresses)
 
     async def machine(self, node: str, program: Program) -> RunningNode:
         self.log(node).write_bytes(b"")
@@ -153,20 +143,12 @@ class Containers(Provider):
     def _network(self, name: str) -> str:
         return f"sunder-{self.run_id}" + ("" if name == DEFAULT else f"-{name}")
 
-    def _address(self, service: str, network: str) -> str:
-        """Returns a fixed address for the service, so that a restart does not change the address."""
-        chosen = self._services[service].networks.get(network, {}).get("ipv4_address")
-        # Compose files usually choose low addresses, so services without a chosen address get high ones.
-        return chosen or str(self._subnets[network][-2 - list(self._services).index(service)])
-
-    def _make_subnet(self, network: str, number: int) -> IPv4Network:
+    def _make_subnet(self, network: str, number: int, fixed: IPv4Network | None = None) -> IPv4Network:
         """Creates a network for the run. `number` is 0 for the run's first network.
 
-        If another run has just taken a subnet, tries the next one.
+        If another run has just taken a subnet, tries the next one. Waits for a `fixed` subnet instead.
         """
-        given = [each.networks.get(network, {}).get("ipv4_address") for each in self._services.values()]
-        chosen = [IPv4Network((address, 24), strict=False) for address in given if address]
-        for subnet in chosen[:1] or free_subnets():
+        for subnet in self._await_subnet(fixed) if fixed else free_subnets():
             pools = [docker.types.IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]
             try:
                 self._clients[0].api.create_network(
@@ -186,6 +168,23 @@ class Containers(Provider):
             return subnet
         raise DockerProblem(
             "No /24 network is free for the nodes: run `sunder reap` or `docker network prune`."
+        )
+
+    def _await_subnet(self, subnet: IPv4Network) -> Iterator[IPv4Network]:
+        """Yields the subnet again and again while another run uses it. Raises DockerProblem if anything else does."""
+        deadline, retries = time.monotonic() + BUILD_S, 1  # the other run may have ended just now
+        while time.monotonic() < deadline and retries >= 0:
+            yield subnet
+            owners = [
+                each["Labels"][OWNER_LABEL]
+                for each in self._clients[0].api.networks(filters={"label": OWNER_LABEL})
+                if any(pool["Subnet"] == str(subnet) for pool in each["IPAM"]["Config"])
+            ]
+            retries = 1 if any(map(processes.is_alive, owners)) else retries - 1
+            time.sleep(LOOK_S)
+        raise DockerProblem(
+            f"The compose file has fixed addresses in {subnet}, but another network uses this range: stop that project "
+            "(docker compose down), or remove `ipv4_address` from the file."
         )
 
     def _make_container(self, name: str, program: Program) -> tuple[Engine, str]:
@@ -212,75 +211,22 @@ class Containers(Provider):
             "tmpfs": {DIRECTORY: f"size={program.directory_mb}m"},
             "log_config": docker.types.LogConfig(type="none"),
         }
-        made = self._make(client, self._image, Service(name=name, options=options))
+        made = self._make(client, self._image, name, options)
         client.api.start(made)
         return client, made
 
-    def _make(self, client: Engine, image: str, service: Service) -> str:
-        """Creates a container, but does not start it."""
-        api = client.api
-        endpoints = {
-            self._network(name): api.create_endpoint_config(
-                ipv4_address=self._address(service.name, name),
-                aliases=[service.name, *(given.get("aliases") or ())],
-            )
-            for name, given in service.networks.items()
-        }
-        first, *others = endpoints
-        # Services that mount the same directory share one copy of it.
-        folders = [
-            f"{crc32(bytes(source)):08x}:{target}"
-            for target, source in service.copies.items()
-            if not source.is_file()
-        ]
-        options = {"log_config": docker.types.LogConfig(type="json-file"), **service.options}
-        made = client.containers.create(
+    def _make(self, client: Engine, image: str, node: str, options: dict[str, Any]) -> str:
+        """Creates a node's container, but does not start it. `options` are for `containers.create` of the SDK."""
+        network = self._network(DEFAULT)
+        endpoint = client.api.create_endpoint_config(ipv4_address=self._addresses[node], aliases=[node])
+        return client.containers.create(
             image,
-            name=f"sunder-{self.run_id}-{service.name}",
-            labels=labels(self.run_id, keep=self._leave_running) | {"sunder.node": service.name},
-            network=first,
-            networking_config={first: endpoints[first]},
-            volumes=[self._bind(api, each) for each in (*service.volumes, *folders)],
-            **options,
+            name=f"sunder-{self.run_id}-{node}",
+            labels=labels(self.run_id, keep=self._leave_running) | {"sunder.node": node},
+            network=network,
+            networking_config={network: endpoint},
+            **{"log_config": docker.types.LogConfig(type="json-file"), **options},
         ).id
-        for name in others:
-            api.connect_container_to_network(
-                made,
-                name,
-                ipv4_address=endpoints[name]["IPAMConfig"]["IPv4Address"],
-                aliases=endpoints[name]["Aliases"],
-            )
-        if service.files:
-            api.put_archive(made, "/", archive(service.files))
-        for target, source in service.copies.items():
-            self._copy(api, made, source, target)
-        return made
-
-    def _copy(self, api: Any, container: str, source: Path, target: str) -> None:
-        """Copies a file or directory of this machine into a container. Raises DockerProblem if this fails."""
-        with self._copying, TemporaryFile() as content:
-            if source in self._copied or not source.exists():
-                return
-            if source.is_dir():
-                self._copied.add(source)
-            try:
-                with tarfile.open(fileobj=content, mode="w") as tar:
-                    tar.add(source, target.lstrip("/"))
-            except OSError as trouble:
-                raise DockerProblem(
-                    f"{source} could not be copied for the test: {trouble}. If it contains the data of the database, add "
-                    f"`data = {target!r}` to the class of the database, so that each test starts without data."
-                ) from None
-            content.seek(0)
-            api.put_archive(container, "/", content)
-
-    def _bind(self, api: Any, volume: str) -> str:
-        """Returns a volume in the SDK's notation. Creates named volumes under a name that only this run uses."""
-        if volume[0] == "/":  # only named volumes have to be created
-            return volume
-        name = f"sunder-{self.run_id}-{volume}"
-        api.create_volume(name.partition(":")[0], labels=labels(self.run_id, keep=self._leave_running))
-        return name
 
 
 AREAS = ("10.213.0.0/16", "172.31.0.0/16", "192.168.0.0/16")

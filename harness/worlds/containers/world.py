@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.core.database import Database
@@ -28,6 +28,8 @@ class ContainerWorld(RealWorld):
 
     compose: str | None = None
     """The compose file that starts the database. By default, the database's attribute `compose` names it."""
+    roles: tuple[str, ...] | None = None
+    """The roles of its services, such as `("db*=node", "zookeeper=support", "web=other")`. sunder chooses the rest."""
 
     def find_compose_file(self, database: Database) -> Path | None:
         if self.compose:
@@ -42,12 +44,28 @@ class ContainerWorld(RealWorld):
         file = self.find_compose_file(database)
         return compose.read_project(file) if file else compose.Project()
 
+    def choose_roles(self, database: Database) -> dict[str, str]:
+        """Returns the role of each service of the compose file. Raises UsageError if the roles are not clear."""
+        if self.find_compose_file(database) is None:
+            return {}
+        from sunder.harness.worlds.containers import roles
+
+        named = [*(f"{name}={role}" for name, role in database.roles.items()), *(self.roles or ())]
+        return roles.choose_roles(self.read_project(database), database.client_port, named)
+
     def name_nodes(self, database: Database) -> tuple[str, ...]:
-        return (
-            self.read_project(database).nodes
-            if self.find_compose_file(database)
-            else super().name_nodes(database)
-        )
+        roles = self.choose_roles(database)
+        return tuple(name for name in roles if roles[name] == "node") or super().name_nodes(database)
+
+    def name_supporting_nodes(self, database: Database) -> tuple[str, ...]:
+        return tuple(name for name, role in self.choose_roles(database).items() if role == "support")
+
+    def describe_nodes(self, database: Database) -> str:
+        if not (chosen := self.choose_roles(database)):
+            return ""
+        from sunder.harness.worlds.containers.roles import describe_roles
+
+        return f"Roles of the services, which --roles changes: {describe_roles(chosen)}."
 
     def uses_images(self, database: Database) -> bool:
         return bool(database.image) or not self.starts_programs(database)
@@ -62,26 +80,30 @@ class ContainerWorld(RealWorld):
             yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {name}"
 
     def missing(self, database: Database) -> Iterator[str]:
+        if self.roles and self.find_compose_file(database) is None:
+            yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"
         if not (has_program(database) or self.uses_images(database)):
             remedy = "add --compose FILE or --containers NAMES, or `image` to its class"
             yield f"{database.name} does not say where its nodes come from: {remedy}"
 
     def _provide_images(self, test: Test, folder: Path, tools: str, *, keep: bool) -> Provider:
         """Returns the provider of containers with the database's own images. `tools` is the image that injects faults."""
+        from sunder.harness.worlds.containers.compose_run import ComposeContainers
         from sunder.harness.worlds.containers.foreign import ForeignContainers
 
         database = test.database
-        return ForeignContainers(
-            test.nodes,
-            tools,
-            folder,
-            project=self.read_project(database),
-            running=self.finds_running_nodes(database),
-            families=test.needed_families,
-            leave_running=keep,
-            data=database.data,
-            data_mb=database.data_mb,
-        )
+        options: dict[str, Any] = {
+            "families": test.needed_families,
+            "leave_running": keep,
+            "isolated": database.isolated,
+            "data": database.data,
+            "data_mb": database.data_mb,
+        }
+        if not (roles := self.choose_roles(database)):
+            running = self.finds_running_nodes(database)
+            return ForeignContainers(test.nodes, tools, folder, running=running, **options)
+        project, limit = self.read_project(database), database.start_seconds
+        return ComposeContainers(project, roles, tools, folder, start_seconds=limit, **options)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,6 +120,9 @@ class Docker(ContainerWorld):
 
     def name_nodes(self, database: Database) -> tuple[str, ...]:
         return tuple(self.containers) or super().name_nodes(database)
+
+    def choose_roles(self, database: Database) -> dict[str, str]:
+        return {} if self.containers else super().choose_roles(database)
 
     def finds_running_nodes(self, database: Database) -> bool:
         return bool(self.containers)

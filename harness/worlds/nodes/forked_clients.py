@@ -26,6 +26,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
 from sunder.harness.core.client import Client, describe
 from sunder.harness.core.cluster.connection import hide_messages
+from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
     KILLED,
     ClientProcesses,
@@ -80,7 +81,7 @@ class _Server(Launcher):
                 command, pass_fds=[theirs.fileno()], env={**os.environ, "PYTHONPATH": path}
             )
         with _pipe(self._control.dup()) as pipe:
-            pipe.send(self._description)
+            pipe.send((*self._description, names.list_known()))
 
     def start(self) -> Process:
         ours, theirs = socket.socketpair()
@@ -145,7 +146,12 @@ def serve(control: int) -> None:
     hide_messages()
     requests = socket.socket(fileno=control)
     with _pipe(requests.dup()) as pipe:
-        module, name, options = pipe.recv()
+        module, name, options, hosts = pipe.recv()
+    with names.resolving(hosts):
+        _serve_clients(requests, module, name, options)
+
+
+def _serve_clients(requests: socket.socket, module: str, name: str, options: dict[str, Any]) -> None:
     client: Any = import_module(module)
     for part in name.split("."):
         client = getattr(client, part)

@@ -314,7 +314,7 @@ class RunningNode:
         self._record([] if self._has_failed else ended, self._cause)
         self._has_ended |= is_dead
         self._running_ns = self._running_ns if is_dead else asked_ns
-        if not (is_dead or self._cause):
+        if self.program.port and not (is_dead or self._cause):
             with contextlib.suppress(NodeProblem):
                 await self._notice_replacement()
 
@@ -552,7 +552,9 @@ class RunningNode:
         return (fields[0], fields[19]) if len(fields) > 19 else ("", "")
 
     async def unready(self) -> str:
-        """Returns why the program does not serve clients, or "" if it does."""
+        """Returns why the program does not serve clients, or "" if it does. Without a port, it only has to run."""
+        if not self.program.port:
+            return "" if await self.state() == "running" else "its process does not run"
         problem = await self.program.ready(*self.endpoint)
         # A tunnel accepts connections even if the program is dead, and some clients send nothing when they connect.
         return problem or ("its process does not run" if self.tunnel_port and await self._is_gone() else "")
@@ -591,6 +593,8 @@ class RunningNode:
 
     async def refuses(self) -> bool:
         """Whether the client port refuses connections."""
+        if not self.program.port:
+            return await self.state() == "dead"
         if self.tunnel_port:
             # Connect from the node itself, because a tunnel accepts connections even if the program does not.
             port = f"/dev/tcp/{self.address}/{self.program.port}"

@@ -46,7 +46,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """The shell command that starts the program, or a list of arguments. Empty if the image's own command starts the
     program."""
     port: int
-    """The port for requests of clients."""
+    """The port for requests of clients. 0 if no client of sunder uses the program."""
     ready: Ready
     after: str = ""
     """The node that must be ready before this one starts for the first time."""

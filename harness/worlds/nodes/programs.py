@@ -61,11 +61,14 @@ class Programs:
     database: Database
 
     def build(self, node: str, addresses: Mapping[str, str]) -> Program:
-        """Returns the program of a node. `addresses` has the address of every node.
+        """Returns the program of a node. `addresses` has the address of every node that clients use.
 
         Raises UsageError if a method of the database's class fails.
         """
         database = self.database
+        if node in self.cluster.test.supporting_nodes:  # the class of the database does not describe it
+            limits = {"start_seconds": database.start_seconds, "restart_seconds": database.restart_seconds}
+            return Program(port=0, ready=connection_problem, **limits)
         nodes = tuple(Node(name, address, database.client_port) for name, address in addresses.items())
         own = next(each for each in nodes if each.name == node)
         files, trees = self._call(self._files, own, nodes)

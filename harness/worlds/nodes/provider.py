@@ -37,6 +37,8 @@ class Provider:
         """A random id that marks the machines of this run."""
         self._nodes = tuple(nodes)
         self._folder = (run_folder / "nodes").resolve()
+        self.names: dict[str, list[str]] = {}
+        """The host names that only the nodes can resolve, each with its addresses. Filled by `prepare`."""
         self.unread: dict[str, str] = {}
         """The nodes whose logs `collect` could not read, with the reasons."""
         self.line_times: dict[str, list[int]] = {}

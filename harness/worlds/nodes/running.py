@@ -13,7 +13,6 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 import msgspec
-import uvloop
 
 from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.common import limits
@@ -23,6 +22,7 @@ from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
+from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.log_files import lost_at
@@ -41,7 +41,7 @@ from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.fault import Action, Evidence, Quiesce
+from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce
 from sunder.nemeses.point import PointFault, PowerLossAtPoint
 from sunder.nemeses.process import Kill, PowerLoss, ProcessFault, Restart
 from sunder.nemeses.target import nodes_in
@@ -67,11 +67,14 @@ class NodesWorld:
         provider: Provider,
         seed: int,
         *,
+        supporting: tuple[str, ...] = (),
         families: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
+
+        `supporting` are further nodes, which get faults but no clients.
 
         `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
         `clients`, each client runs in its own process.
@@ -79,13 +82,14 @@ class NodesWorld:
         self.seed = seed
         self.provider = provider
         self.nodes = tuple(nodes)
+        self._all = (*self.nodes, *supporting)
         self._make_program = programs
         self._families = ("partition", *families)
         self._begin = begin
         self._clients = clients
         self._nodes: dict[str, RunningNode] = {}
-        self._made = {name: asyncio.Event() for name in self.nodes}
-        self._ready = {name: asyncio.Event() for name in self.nodes}
+        self._made = {name: asyncio.Event() for name in self._all}
+        self._ready = {name: asyncio.Event() for name in self._all}
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -116,7 +120,11 @@ class NodesWorld:
         """Does nothing, because real nodes show only what they are asked for."""
 
     def summary(self) -> Summary:
-        addresses = {name: f"http://{node.address}:{node.program.port}" for name, node in self._nodes.items()}
+        addresses = {
+            name: f"http://{node.address}:{node.program.port}"
+            for name, node in self._nodes.items()
+            if node.program.port
+        }
         return Summary(time.time_ns() - self.now_ns(), addresses if self.provider.stays_reachable else None)
 
     # Start and stop
@@ -134,16 +142,22 @@ class NodesWorld:
         addresses = await self.provider.prepare()
         if self._clients is not None:
             self._clients.launcher.begin()
-        programs = {name: self._make_program(name, dict(addresses)) for name in self.nodes}
+        serving = {name: address for name, address in addresses.items() if name in self.nodes}
+        programs = {name: self._make_program(name, dict(serving)) for name in self._all}
         start_seconds = max(program.start_seconds for program in programs.values())
         try:
             async with asyncio.timeout(start_seconds):
                 await concurrently(self._make_node(*each) for each in programs.items())
                 # `_make_node` adds each node when it has started. Put the nodes back into their original order.
-                self._nodes = {name: self._nodes[name] for name in self.nodes}
+                self._nodes = {name: self._nodes[name] for name in self._all}
                 self._processes = Processes(self._nodes, self.now_ns)
+                own = {name: self._nodes[name] for name in self.nodes}
                 self._mechanisms = [
-                    each(self._nodes, self.now_ns, lambda: self.seed)
+                    each(
+                        self._nodes if {*each.families} <= {*SUPPORT_FAMILIES} else own,
+                        self.now_ns,
+                        lambda: self.seed,
+                    )
                     for each in select_mechanisms(self._families)
                 ]
                 for each in self._mechanisms:
@@ -199,7 +213,8 @@ class NodesWorld:
     async def _put_back(self, node: RunningNode) -> None:
         """Makes sure that active faults continue after a node has restarted."""
         for each in self._mechanisms:
-            await each.put_back(node)
+            if node.name in each.nodes:
+                await each.put_back(node)
         await self._processes.put_back(node)
         node.lacks_faults = False
 
@@ -225,12 +240,12 @@ class NodesWorld:
         stopping.result()
 
     async def _stop(self) -> None:
-        self._processes.end_throttling(self.nodes)
+        self._processes.end_throttling(self._all)
         await self.provider.settle()
         for transport in [*self._transports]:
             transport.close()
         await asyncio.gather(
-            *(self.provider.collect(name) for name in (*self.nodes, *self.provider.other_logs))
+            *(self.provider.collect(name) for name in (*self._all, *self.provider.other_logs))
         )
         for node in self._nodes.values():
             node.remote.close()
@@ -250,9 +265,9 @@ class NodesWorld:
 
         Raises KeyboardInterrupt after Ctrl-C, SIGTERM or SIGHUP.
         """
-        with interruptible():
+        with interruptible(), names.resolving(self.provider.names):
             try:
-                with asyncio.Runner(loop_factory=lambda: self.loop or uvloop.new_event_loop()) as runner:
+                with asyncio.Runner(loop_factory=lambda: self.loop or names.Loop()) as runner:
                     return runner.run(self._run_and_stop(main))
             finally:
                 # `stop` frees the machines, but a second Ctrl-C may have interrupted it. So free them again.
@@ -265,7 +280,7 @@ class NodesWorld:
             await self.stop()
 
     def logs(self) -> dict[str, str]:
-        paths = {name: self.provider.log(name) for name in (*self.nodes, *self.provider.other_logs)}
+        paths = {name: self.provider.log(name) for name in (*self._all, *self.provider.other_logs)}
         logs = {
             name: path.read_text(errors="replace") if path.exists() else "" for name, path in paths.items()
         }
@@ -347,7 +362,7 @@ class NodesWorld:
         await asyncio.sleep(max(0, settled - time.monotonic()))
         async with self._one_fault:
             unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
-        down = {name: problem for name in self.nodes if (problem := down.get(name) or unseen[name])}
+        down = {name: problem for name in self._all if (problem := down.get(name) or unseen[name])}
         return alarms.Processes(
             tuple(self._convert_exit_times(each) for node in self._nodes.values() for each in node.exits),
             down,
@@ -478,7 +493,8 @@ async def _down(node: RunningNode) -> str:
     """Waits a little for a node. Returns why it does not serve clients, or ""."""
     with contextlib.suppress(NodeProblem):
         if await node.answers(LAST_ANSWER_S):
-            return "" if node.is_cut_off or node.has_left else await await_life(node, LAST_ANSWER_S)
+            is_exempt = node.is_cut_off or node.has_left or not node.program.port
+            return "" if is_exempt else await await_life(node, LAST_ANSWER_S)
         if await node.state() == "dead":
             return EXITED
     return node.obstacle or "no answer"

@@ -63,6 +63,7 @@ class RealWorld(World):
             programs.build,
             provider,
             test.seed,
+            supporting=test.supporting_nodes,
             families=test.needed_families,
             begin=begin,
             clients=clients,

@@ -21,6 +21,7 @@ import docker.errors
 
 from sunder.harness.common import scratch
 from sunder.harness.worlds.containers import image
+from sunder.harness.worlds.containers.compose import PLUGIN_FOLDERS
 from sunder.harness.worlds.containers.engine import BUILD_S, UNCONFINED, labels, new_run, open_engine
 from sunder.harness.worlds.nodes.dependencies import fetch, requirements
 from sunder.harness.worlds.vm.machine import ARGUMENTS, FILES, KERNEL, MEMORY_MB, PROCESSOR
@@ -68,6 +69,8 @@ class Content(NamedTuple):
     """The images of the system's own containers: the name of each in the machine, and its ID in the Docker engine."""
     python: tuple[str, ...] = ()
     """The Python packages that the user's plugins import, as pip requirements."""
+    compose: Path | None = None
+    """The program Docker Compose of this machine, if the system has a compose file."""
 
 
 def machine_digest(content: Content, emulator: str) -> str:
@@ -79,6 +82,7 @@ def machine_digest(content: Content, emulator: str) -> str:
     python = [*requirements(PYTHON, content.system), *content.python]
     nodes = [sorted(content.packages), image.version(), content.images]
     parts = [nodes, PACKAGES, python, MODULES, PACKING, scripts, ARGUMENTS, PROCESSOR, MEMORY_MB, emulator]
+    parts += [hashlib.sha256(content.compose.read_bytes()).hexdigest()] if content.compose else []
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:12]
 
 
@@ -108,6 +112,11 @@ def build_machine(folder: Path, content: Content, progress: Callable[[str], None
                 "opt/sunder/engine.sh": HERE / "engine.sh",
                 "out/images": temporary / "images",
                 "out/names": temporary / "names",
+                **(
+                    {f"{PLUGIN_FOLDERS[0][1:]}/docker-compose": content.compose.resolve()}
+                    if content.compose
+                    else {}
+                ),
             }.items():
                 tar.add(source, path)
         script = PACKING.replace("MODULES", " ".join(MODULES))

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Literal
 
 import msgspec
-import uvloop
 
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -35,6 +34,7 @@ from sunder.harness.core.session import open_session
 from sunder.harness.core.test import Test
 from sunder.harness.worlds import vm
 from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.harness.worlds.vm import interruptions
@@ -87,15 +87,20 @@ def main() -> None:
     if start.image:
         DATABASES[settings.system].image = start.image
     inside = Inside(
-        nodes=settings.nodes, spares=settings.spares, compose=settings.compose, project=start.project
+        nodes=settings.nodes,
+        spares=settings.spares,
+        compose=settings.compose,
+        roles=settings.roles,
+        project=start.project,
     )
     with scratch.folder("run") as folder, open("/dev/ttyS1", "wb") as port:
         tty.setraw(port.fileno())
         cluster = Cluster.open(replace(build_test(settings), world=inside, seed=0), folder)
         world = cluster.world
         assert isinstance(world, NodesWorld)
-        world.loop = uvloop.new_event_loop()
-        world.loop.run_until_complete(world.start())
+        world.loop = names.Loop()
+        with names.resolving(world.provider.names):
+            world.loop.run_until_complete(world.start())
         if not (start.image or start.project):
             # Kill the container engine, which would wake up hundreds of times each second. The containers continue
             # without it. Only pause its shims, because they keep the output of the containers open.

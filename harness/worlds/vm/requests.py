@@ -18,7 +18,7 @@ from sunder.harness.core.plan import FOREVER, list_seeds
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.judging.result import Recorded
-from sunder.harness.worlds.containers.compose import Project, Service
+from sunder.harness.worlds.containers.compose import Project, find_program
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.provider import pack
 from sunder.harness.worlds.vm import images, saved
@@ -126,17 +126,25 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
         if project.services:
             project, ids, mounted = images.find_images(project)
         else:
-            alone, ids, _ = images.find_images(Project(services={"": Service(name="", image=system.image)}))
-            image, project = alone.services[""].image, None
+            alone, ids, _ = images.find_images(Project(services={"": {"image": system.image}}))
+            image, project = alone.services[""]["image"], None
     mounted |= {
         name if Path(name).is_absolute() else _place(Path(name)): Path(name) for name in system.releases
     }
     content = Content(
-        (*system.packages, *system.tools), settings.system, tuple(ids.items()), plugins.requirements()
+        (*system.packages, *system.tools),
+        settings.system,
+        tuple(ids.items()),
+        plugins.requirements(),
+        find_program() if project else None,
     )
+    # The images have other names in the machine, which could change the choice of the roles.
+    roles = tuple(f"{name}={role}" for name, role in world.choose_roles(system).items())
     decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency", "keys")
     chosen = Settings(
-        nemesis=tuple(sorted(settings.nemesis)), **{name: getattr(settings, name) for name in decisive}
+        nemesis=tuple(sorted(settings.nemesis)),
+        roles=roles or None,
+        **{name: getattr(settings, name) for name in decisive},
     )
     start = Start(
         settings=chosen,
