@@ -88,8 +88,8 @@ def sunder_run(request: pytest.FixtureRequest, sunder_seed: int) -> Iterator[Run
     config = request.config
     start = config.invocation_params.dir
     test = config.cwd_relative_nodeid(request.node.nodeid)  # pyright: ignore[reportUnknownMemberType, reportUnknownArgumentType]
-    repeat = shlex.join(["pytest", test, f"--sunder-seeds={sunder_seed}..{sunder_seed}"])
-    runner = Runner(sunder_seed, start / config.getoption("sunder_runs"), repeat)
+    repeat = shlex.join(["pytest", str(test), f"--sunder-seeds={sunder_seed}..{sunder_seed}"])
+    runner = Runner(sunder_seed, start / str(config.getoption("sunder_runs")), repeat)
     request.node.stash[_RUNNER] = runner  # pyright: ignore[reportUnknownMemberType]
     with pytest.MonkeyPatch.context() as patch:
         # The next test must not inherit the clients that this one loads.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import time
@@ -11,7 +10,6 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
-from pathlib import Path
 from threading import Timer
 from types import MappingProxyType
 from typing import Any
@@ -28,6 +26,7 @@ from sunder.harness.common import screen
 from sunder.harness.common.child import Child
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -152,14 +151,16 @@ def _exit_reason(child: Child) -> str:
 
 
 def default_workers() -> int:
-    return len(os.sched_getaffinity(0))
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def clusters_max() -> int:
     """Returns how many database clusters in containers can run at the same time, depending on the processors and the
     free memory."""
-    memory = re.search(r"MemAvailable: +(\d+) kB", Path("/proc/meminfo").read_text())
-    free_mb = int(memory[1]) >> 10 if memory else 0
+    free = free_bytes()
+    if free is None:  # Docker Desktop gives half of the memory to its engine
+        free = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
+    free_mb = free >> 20
     return max(1, min(CLUSTERS_OF_PROCESSOR * default_workers(), free_mb // CLUSTER_MB))
 
 

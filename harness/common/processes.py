@@ -25,6 +25,9 @@ END_SECONDS = 30.0
 
 POLL_SECONDS = 0.05
 
+_principal: list[str] = []
+"""The `unique_id` of the process on another machine for which this one works, if any."""
+
 
 @contextlib.contextmanager
 def handling(handlers: Mapping[signal.Signals, Callable[..., Any]]) -> Generator[None]:
@@ -68,9 +71,28 @@ def interruptible() -> Generator[None]:
             raise
 
 
+def has_proc() -> bool:
+    """Whether this system describes its processes in /proc, as Linux does. macOS does not."""
+    return os.path.exists("/proc/self/stat")
+
+
+def act_for(process: str) -> None:
+    """Makes another process the owner of everything that this one creates. That process removes what dead ones have left."""
+    _principal[:] = [process]
+
+
 def unique_id(pid: int | None = None) -> str:
-    """Returns an id for the process. Unlike a PID, this id is never reused. Raises ProcessLookupError if there is no such process."""
+    """Returns an id for the process. Raises ProcessLookupError if there is no such process.
+
+    Unlike a PID, this id is never reused. Without /proc, it may be, so a dead process may seem alive, but never the reverse.
+    """
+    if pid is None and _principal:
+        return _principal[0]
     pid = os.getpid() if pid is None else pid
+    if not has_proc():
+        with contextlib.suppress(PermissionError):  # the process belongs to another user
+            os.kill(pid, 0)
+        return f"pid/{pid}"
     try:
         # The command name may contain spaces and parentheses, so split only what follows the last parenthesis.
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -88,14 +110,17 @@ def is_alive(process: str) -> bool:
 
     Processes in other PID namespaces are invisible, so they count as alive.
     """
-    if process.count("/") != 3:
-        return True  # the id has the format of another version of sunder
-    boot, namespace, pid, _start = process.split("/")
-    own_boot, own_namespace, _pid, _start = unique_id().split("/")
-    if boot != own_boot:
-        return False
-    if namespace != own_namespace:
+    if _principal:
         return True
+    match process.split("/"), unique_id().split("/"):
+        case [boot, _, _, _], [own_boot, _, _, _] if boot != own_boot:
+            return False
+        case [_, namespace, pid, _], [_, own_namespace, _, _] if namespace == own_namespace:
+            pass
+        case ["pid", pid], ["pid", _]:
+            pass
+        case _:  # another namespace, another kind of system, or another version of sunder
+            return True
     try:
         return unique_id(int(pid)) == process
     except ProcessLookupError:
@@ -134,7 +159,7 @@ def exit_with_parent() -> None:
 
 
 def orphans() -> list[int]:
-    """Returns the PIDs of child processes whose parent is dead."""
+    """Returns the PIDs of child processes whose parent is dead. Finds none without /proc."""
     found: list[int] = []
     for entry in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # the process has exited, or belongs to another user

@@ -10,9 +10,7 @@ from pathlib import Path
 
 from sunder.harness.common.processes import is_alive, unique_id
 
-_NAME = re.compile(
-    r"sunder-[a-z]+-(?P<boot>[0-9a-f-]{36})\.(?P<namespace>\d+)\.(?P<pid>\d+)\.(?P<start>\d+)-\w+"
-)
+_NAME = re.compile(r"sunder-[a-z]+-(?P<owner>[0-9a-f-]{36}\.\d+\.\d+\.\d+|pid\.\d+)-\w+")
 
 
 def _prefix(kind: str) -> str:
@@ -38,7 +36,12 @@ def orphans() -> list[Path]:
     found: list[Path] = []
     for path in Path(tempfile.gettempdir()).glob("sunder-*"):
         match = _NAME.fullmatch(path.name)
-        if match and not path.is_symlink() and path.is_dir() and not is_alive("/".join(match.groups())):
+        if (
+            match
+            and not path.is_symlink()
+            and path.is_dir()
+            and not is_alive(match["owner"].replace(".", "/"))
+        ):
             found.append(path)
     return sorted(found)
 

@@ -319,6 +319,15 @@ def files() -> dict[Path, set[str]]:
     return found
 
 
+def list_folders() -> set[Path]:
+    """Returns the folders that contain the files of plugins and of client programs."""
+    programs = filter(program_plugins.is_program, _list_plugins())
+    return {
+        file.parent
+        for file in (*files(), *(f for each in programs for f in program_plugins.list_files(each)))
+    }
+
+
 def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     """Returns the user's files that somebody else needs to repeat a run, by name, and the names of those left out.
 

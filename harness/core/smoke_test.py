@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import islice
@@ -14,6 +13,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.declaration import methods_of
+from sunder.harness.core.world import Tell
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
 from sunder.history.op import UNCHANGED, Header, Op
@@ -32,10 +32,6 @@ CASES_PER_OPERATION = 5
 
 class Wrong(Exception):
     """A workload does not work. The message says why."""
-
-
-Tell = Callable[[bool, str], None]
-"""Receives whether a step has passed, and what it found."""
 
 
 async def try_database(cluster: Cluster, tell: Tell) -> list[str]:

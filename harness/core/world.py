@@ -32,6 +32,9 @@ if TYPE_CHECKING:
     from sunder.harness.core.database import Database
     from sunder.harness.core.test import Test
 
+Tell = Callable[[bool, str], None]
+"""Receives whether a step of `sunder try` has passed, and what it found."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class World:
@@ -113,6 +116,10 @@ class World:
         here: Callable[[], Recorded],
     ) -> Recorded:
         """Records a run. `here` does that in this process. A world may run the harness somewhere else instead."""
+        return here()
+
+    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
+        """Takes the steps of `sunder try`, and returns the workloads that work. `here` does that in this process."""
         return here()
 
     @classmethod

@@ -331,7 +331,7 @@ def test_each_example_proves_the_same_stale_read(
         monkeypatch.setenv("REDIS", with_packages(engine, ["redis-server"]))
     compose = str(EXAMPLES / "compose.yaml")
     result = sunder.run(client=client, compose=compose, faults=FAULTS, time="4s", keys=2, seed=1)
-    assert result.fingerprints == ("linearizability/stale-read",), result
+    assert {failure[:2] for failure in result.failures} == {("linearizability", "stale-read")}, result
     assert re.search(r"via redis[23]  get of", str(result))
     met = {each.name for each in result.obligations if each.status == "met"}
     assert {"fault:client", "fault:partition"} <= met, result.obligations

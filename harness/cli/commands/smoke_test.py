@@ -37,16 +37,20 @@ def try_(file: str, **flags: Any) -> int:
     """
     name = plugins.system_in(file)
     settings = configuration.resolve({**flags, "system": name, "nemesis": "kill", "seed": 1})
-    cluster = Cluster.open(build_test(settings))
-    world, system = cluster.world, cluster.database
-    if chosen := cluster.test.world.describe_nodes(system):
+    test = build_test(settings)
+    if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen)
-    working = world.run(try_database(cluster, print_step))
+
+    def try_here() -> list[str]:
+        cluster = Cluster.open(test)
+        return cluster.world.run(try_database(cluster, print_step))
+
+    system, working = test.database, test.world.try_database(test, print_step, try_here)
     if not working:
         return exits.INVALID
     size = (
         ["--nodes", str(settings.nodes)]
-        if world.nodes == World(nodes=settings.nodes).name_nodes(system)
+        if test.nodes == World(nodes=settings.nodes).name_nodes(system)
         else []
     )
     own = configuration.own_flags(configuration.own_settings(settings))

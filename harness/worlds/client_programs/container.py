@@ -23,6 +23,7 @@ from sunder.harness.worlds.client_programs.protocol import LOG, START_S, Convers
 from sunder.harness.worlds.containers import image as images
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
+    STANDARD_OUTPUT,
     UNCONFINED,
     ContainerShell,
     DockerProblem,
@@ -34,10 +35,9 @@ from sunder.harness.worlds.containers.engine import (
     labels,
     new_run,
     open_engine,
+    read_frames,
 )
 from sunder.harness.worlds.nodes.client_processes import Launcher, Process, Surroundings, parse_state
-
-STANDARD_OUTPUT = 1
 
 
 def _create(client: Engine, image: str, command: Sequence[str], run_id: str, **options: Any) -> Any:
@@ -178,7 +178,7 @@ class _Program(Conversation):
         limits.start_thread(self._split_output, writing, surroundings)
 
     def _split_output(self, pipe: int, surroundings: Surroundings) -> None:
-        """Copies standard output to the pipe, and standard error to the log. The engine sends both in one stream."""
+        """Copies standard output to the pipe, and standard error to the log."""
         with (
             suppress(OSError),
             os.fdopen(pipe, "wb") as answers,
@@ -186,9 +186,9 @@ class _Program(Conversation):
             self._connection.makefile("rb") as stream,
             (surroundings.folder / LOG).open("ab") as log,
         ):
-            while len(header := stream.read(8)) == 8:
-                target = answers if header[0] == STANDARD_OUTPUT else log
-                target.write(stream.read(int.from_bytes(header[4:], "big")))
+            for number, content in read_frames(stream):
+                target = answers if number == STANDARD_OUTPUT else log
+                target.write(content)
                 target.flush()
             self.has_ended = True
 

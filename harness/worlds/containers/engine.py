@@ -4,10 +4,11 @@ import asyncio
 import os
 import secrets
 import socket
+import sys
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, TypeVar, cast
+from typing import IO, Any, TypeVar, cast
 
 import docker
 import docker.errors
@@ -28,6 +29,8 @@ Engine = Any
 """Stands for `docker.DockerClient`, because the SDK has no type annotations."""
 
 LOCAL = "unix:///var/run/docker.sock"
+
+STANDARD_OUTPUT = 1
 
 RUN_LABEL = "sunder.run"
 """The label with the name of the run that a container or network belongs to. While an image is being built, its label
@@ -126,6 +129,8 @@ def engine(answer_s: float = ANSWER_S) -> Engine:
         raise NoEngine(
             f"No Docker engine answers at {host}: install one (apt-get install docker.io) and start it (systemctl start docker, "
             "or dockerd as root), or use --world sim. Users other than root must be in the group docker."
+            if sys.platform == "linux"
+            else f"No Docker engine answers at {host}: start one, and name its socket in DOCKER_HOST (see `sunder docs macos`)."
         ) from trouble
 
 
@@ -207,17 +212,24 @@ def start_command(client: Engine, container: str, command: list[str]) -> socket.
 
 
 def attach_command(client: Engine, container: str, command: list[str]) -> tuple[str, socket.socket]:
-    """Does the same as `start_command`, and also returns the engine's id for this execution.
+    """Does the same as `start_command`, and also returns the engine's id for this execution."""
+    made = client.api.exec_create(container, command, stdin=True)["Id"]
+    return made, take_socket(client.api.exec_start(made, socket=True))
 
-    The SDK closes its own socket together with its response, so this function returns a copy.
-    """
-    made = client.api.exec_create(container, command, stdin=True)
-    original = client.api.exec_start(made["Id"], socket=True)
+
+def take_socket(original: Any) -> socket.socket:
+    """Returns a copy of a socket of the SDK, which closes its own together with its response."""
     copy = socket.socket(fileno=os.dup(original.fileno()))
     response = getattr(original, "_response", None)
     # If the original socket belongs to a response, close the response, which also closes the socket.
     (original if response is None else response).close()
-    return made["Id"], copy
+    return copy
+
+
+def read_frames(stream: IO[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yields the parts of a program's output, each with its file descriptor. The engine sends all in one stream."""
+    while len(header := stream.read(8)) == 8:
+        yield header[0], stream.read(int.from_bytes(header[4:], "big"))
 
 
 def end_guard(client: Engine, helper: str, connection: socket.socket) -> bool:

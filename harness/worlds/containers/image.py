@@ -14,7 +14,8 @@ import os
 import platform
 import shutil
 import subprocess
-from collections.abc import Callable, Iterable, Mapping
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,9 @@ SYSTEM_IMAGE = "sunder-system"
 """The name of all images that contain the packages of a system. Each set of packages has its own tag."""
 BASE = "sunder-base"
 PULLED_BASE = "python:3-slim"
+
+DRIVERS = "/opt/sunder/drivers"
+"""The folder with the packages that `with_python_packages` adds."""
 
 VERSION_LABEL = "sunder.content"
 """The label with the hash of everything that this version of sunder adds to a base image."""
@@ -81,7 +85,7 @@ def build_node_image(base: str | None = None, progress: Progress = lambda _line:
                 site = folder / "site"
                 progress(f"downloading {', '.join(REQUIRED)} for Python {python}")
                 try:
-                    fetch(site, python)
+                    fetch(site, python, _find_other_machine(client))
                 except NodeProblem as trouble:
                     raise NoImage(f"{trouble} Or choose another base with --base.") from None
                 progress(f"building {tag}")
@@ -125,6 +129,25 @@ def with_packages(client: Engine, packages: Iterable[str], progress: Progress = 
         steps = f"FROM {node.id}\nRUN {_installing(debian)}\nADD content.tar.gz /"
         _build_image(client, tag, steps, {JARS: folder / "jars"} if artifacts else {})
     return tag
+
+
+def with_python_packages(client: Engine, base: str, wanted: Sequence[str], progress: Progress) -> str:
+    """Adds Python packages to a node image, and returns the tag of the new image. `wanted` are requirements for pip."""
+    base_id = client.images.get(base).id
+    tag = f"{SYSTEM_IMAGE}:{_hash(base_id, 'python', sorted(wanted))}"
+    if not _exists(client, tag):
+        progress("building the image of the controller (only once)")
+        with scratch.folder("packages") as folder:
+            fetch(folder / "site", python_of(client, base), _find_other_machine(client), wanted)
+            steps = f"FROM {base_id}\nADD content.tar.gz /\nRUN python3 -m compileall -qq {DRIVERS} || true"
+            _build_image(client, tag, steps, {DRIVERS: folder / "site"})
+    return tag
+
+
+def _find_other_machine(client: Engine) -> str | None:
+    """Returns the engine's architecture, such as `aarch64`, if this machine's own Python packages would not run there."""
+    machine = client.info()["Architecture"]
+    return None if (sys.platform, platform.machine()) == ("linux", machine) else machine
 
 
 def _fetch_jars(artifacts: Iterable[str], folder: Path) -> None:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.database import Database
+from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis
+from sunder.harness.core.world import Check, Diagnosis, Tell
+from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld, has_program
 
 if TYPE_CHECKING:
@@ -25,6 +28,7 @@ class ContainerWorld(RealWorld):
     """A world whose nodes are containers: from packages, from an image, or from a compose file."""
 
     is_disposable = True
+    moves_controller = True
 
     compose: str | None = None
     """The compose file that starts the database. By default, the database's attribute `compose` names it."""
@@ -154,10 +158,45 @@ class Docker(ContainerWorld):
         provider.stays_reachable = keep
         return provider
 
+    def record(
+        self,
+        test: Test,
+        folder: Path | None,
+        progress: Callable[[Progress], None] | None,
+        here: Callable[[], Recorded],
+    ) -> Recorded:
+        from sunder.harness.worlds.containers.route import find_obstacle
+
+        if not find_obstacle():
+            return here()
+        from sunder.harness.worlds.containers.controller import outside
+
+        return outside.record(test, folder, progress)
+
+    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
+        from sunder.harness.worlds.containers.route import find_obstacle
+
+        if not find_obstacle():
+            return here()
+        from sunder.harness.worlds.containers.controller import outside
+
+        return outside.try_database(test, tell)
+
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.containers.provider import examine_containers
+        from sunder.harness.worlds.containers.route import find_obstacle
 
-        return examine_containers()
+        if not (obstacle := find_obstacle()):
+            return examine_containers()
+        from sunder.harness.worlds.containers.controller import outside
+        from sunder.harness.worlds.nodes import diagnosis
+
+        where = f"{obstacle}, so the controller runs inside the engine"
+        try:
+            found = outside.diagnose()
+        except NodeProblem as problem:
+            return Diagnosis(diagnosis.without(str(problem)), (Check("route", where, str(problem)),))
+        return Diagnosis(found.supports, (*found.checks, Check("route", where)))
 
     @classmethod
     def why_unavailable(cls) -> str:

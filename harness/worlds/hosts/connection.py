@@ -6,6 +6,7 @@ import contextlib
 import logging
 import os
 import socket
+import sys
 import threading
 import warnings
 from typing import Any, cast
@@ -129,7 +130,8 @@ def _reach(host: Host) -> socket.socket | _Proxy:
         ) from None
     # Without this option, Nagle's algorithm makes commands ten times as slow.
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_S * 1000)
+    if sys.platform == "linux":
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_S * 1000)
     return connected
 
 

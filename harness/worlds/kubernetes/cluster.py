@@ -6,6 +6,7 @@ import contextlib
 import json
 import selectors
 import socket
+import sys
 import threading
 import time
 from collections.abc import Collection, Sequence
@@ -308,7 +309,8 @@ class Cluster:
         method = getattr(api, f"connect_get_namespaced_pod_{kind}")
         try:
             opened = self._connect(method, pod, self.namespace, _preload_content=False, **options)
-            opened.sock.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
+            if sys.platform == "linux":
+                opened.sock.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS)
             return opened
         except self._sdk.client.ApiException as problem:
             raise KubernetesProblem(f"No connection to the pod {pod}: {problem.reason}") from None

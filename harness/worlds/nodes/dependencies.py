@@ -15,6 +15,8 @@ from sunder.harness.common.errors import NodeProblem
 REQUIRED = ("httptools", "msgspec", "numpy", "uvloop", "xxhash")
 """The packages that the store imports."""
 
+RECORDING = ("click", "docker", "httptools", "msgspec", "paramiko", "pyyaml", "uvloop", "xxhash")
+"""The packages that sunder needs to record a run. Its other dependencies are for judging and reporting."""
 
 PIP = """
 import platform, runpy, sys

@@ -151,7 +151,11 @@ async def send_trains(
         half_ns = (time.monotonic_ns() - asked_ns) // 2
         seen = ClockErrors(half_ns, answer["wall"] - wall_ns - half_ns, answer["steady"] - asked_ns - half_ns)
         # A node with this machine's boot id runs on this machine, and has the same clocks.
-        seen = ClockErrors(0, 0, 0) if answer["boot"] == BOOT_ID.read_text().strip() else seen
+        seen = (
+            ClockErrors(0, 0, 0)
+            if BOOT_ID.exists() and answer["boot"] == BOOT_ID.read_text().strip()
+            else seen
+        )
         clocks[name] = min(seen, clocks.get(name, seen))
         return answer
 

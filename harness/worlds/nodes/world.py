@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from sunder.harness.common import scratch
+from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.cluster import Cluster
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, kw_only=True)
 class RealWorld(World):
     """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
+
+    moves_controller: ClassVar[bool] = False
+    """Whether the controller runs on Linux, whatever the system of this machine is."""
 
     def provide(self, test: Test, folder: Path) -> Provider:
         """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""
@@ -88,6 +91,8 @@ class RealWorld(World):
             )
         if "point" in test.families and self.finds_running_nodes(database):
             yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
+        if "client" in test.families and not (self.moves_controller or processes.has_proc()):
+            yield "faults on clients need a controller on Linux here: leave out client"
         if not database.client_port:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < database.nodes_min and self.starts_programs(database):

@@ -23,7 +23,7 @@ from sunder.harness.common import scratch
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.compose import PLUGIN_FOLDERS
 from sunder.harness.worlds.containers.engine import BUILD_S, UNCONFINED, labels, new_run, open_engine
-from sunder.harness.worlds.nodes.dependencies import fetch, requirements
+from sunder.harness.worlds.nodes.dependencies import RECORDING, fetch, requirements
 from sunder.harness.worlds.vm.machine import ARGUMENTS, FILES, KERNEL, MEMORY_MB, PROCESSOR
 
 HERE = Path(__file__).parent
@@ -39,9 +39,6 @@ PACK_S = 3600
 
 PACKAGES = ("attr", "cpio", "docker.io", "kmod", "linux-image-cloud-amd64", "tiny-initramfs")
 """The Debian packages of the machine."""
-
-PYTHON = ("click", "docker", "httptools", "msgspec", "paramiko", "pyyaml", "uvloop", "xxhash")
-"""The Python packages that sunder needs in the machine. sunder's other dependencies are for judging and reporting."""
 
 MODULES = (
     *("veth", "bridge", "overlay", "fuse"),
@@ -79,7 +76,7 @@ def machine_digest(content: Content, emulator: str) -> str:
     The hash includes the version of the emulator, because an emulator cannot load the saved states of other versions.
     """
     scripts = [(HERE / name).read_text() for name in ("init.sh", "engine.sh", "ports.py")]
-    python = [*requirements(PYTHON, content.system), *content.python]
+    python = [*requirements(RECORDING, content.system), *content.python]
     nodes = [sorted(content.packages), image.version(), content.images]
     parts = [nodes, PACKAGES, python, MODULES, PACKING, scripts, ARGUMENTS, PROCESSOR, MEMORY_MB, emulator]
     parts += [hashlib.sha256(content.compose.read_bytes()).hexdigest()] if content.compose else []
@@ -93,7 +90,7 @@ def build_machine(folder: Path, content: Content, progress: Callable[[str], None
         machine = image.with_packages(client, PACKAGES, progress)
         progress("packing the files of the emulated machine")
         python = image.python_of(client, machine)
-        fetch(temporary / "site", python, wanted=[*requirements(PYTHON, content.system), *content.python])
+        fetch(temporary / "site", python, wanted=[*requirements(RECORDING, content.system), *content.python])
         images = {NODES: nodes, **dict(content.images)}
         (temporary / "names").write_text("".join(f"{i} {name}\n" for i, name in enumerate(images)))
         (temporary / "images").mkdir()

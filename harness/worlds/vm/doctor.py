@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import platform
 import shutil
 import subprocess
 
+from sunder.harness.common.processes import has_proc
 from sunder.harness.core.world import Check, Diagnosis, Support
 from sunder.harness.worlds.containers.engine import DockerProblem, engine
 from sunder.harness.worlds.nodes import diagnosis
@@ -33,7 +35,22 @@ def examine_emulator() -> Diagnosis:
     return Diagnosis(supports | {"point": Support("point", remedy=NO_POINTS)}, checks)
 
 
+def system_problem() -> str:
+    """Returns why the emulated machine can never run on this machine, or ""."""
+    if has_proc() and platform.machine() == "x86_64":
+        return ""
+    return "The emulated machine needs Linux with /proc on x86-64: use --world docker."
+
+
 def _checks() -> list[Check]:
+    if problem := system_problem():
+        return [
+            Check(
+                "system",
+                f"{platform.system()} on {platform.machine()}{'' if has_proc() else ', without /proc'}",
+                problem,
+            )
+        ]
     if shutil.which(QEMU) is None:
         return [Check("qemu", f"{QEMU} is not installed", INSTALL)]
     version = subprocess.run([QEMU, "--version"], capture_output=True, text=True, check=False).stdout

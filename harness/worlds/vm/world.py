@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
@@ -45,8 +46,11 @@ class Emulator(ContainerWorld):
         progress: Callable[[Progress], None] | None,
         here: Callable[[], Recorded],
     ) -> Recorded:
+        from sunder.harness.worlds.vm.doctor import system_problem
         from sunder.harness.worlds.vm.requests import record_in_emulated_machine
 
+        if problem := system_problem():
+            raise UsageError(problem)
         return record_in_emulated_machine(test, folder, progress)
 
     @classmethod

@@ -1,0 +1,114 @@
+"""The program of the controller's container. It answers one request, and cleans up early if its input ends."""
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.common import processes
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import label
+from sunder.harness.config.objects import make_test
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.database import Database
+from sunder.harness.core.runner import run_phases
+from sunder.harness.core.session import open_session
+from sunder.harness.core.smoke_test import try_database
+from sunder.harness.core.test import Test
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.containers.controller import messages
+from sunder.harness.worlds.containers.controller.messages import Answer, Diagnose, Event, Record, Try
+from sunder.harness.worlds.containers.provider import examine_containers
+from sunder.harness.worlds.containers.world import Docker
+from sunder.nemeses.schedule import Schedule, load_schedule
+
+
+@dataclass(frozen=True, kw_only=True)
+class Inside(Docker):
+    """The containers, as the controller among them sees them."""
+
+    project: Project
+
+    def read_project(self, database: Database) -> Project:
+        return self.project
+
+
+def main(exchange: Path) -> None:
+    request = msgspec.msgpack.decode((exchange / messages.REQUEST).read_bytes(), type=messages.Request)
+    processes.act_for(request.owner)
+    os.environ.update(request.environment)
+    # Clients may print too, so keep the real standard output for events.
+    events = os.dup(sys.stdout.fileno())
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+
+    def tell(event: Event) -> None:
+        os.write(events, msgspec.json.encode(event) + b"\n")
+
+    threading.Thread(target=_interrupt_at_end_of_input, daemon=True).start()
+    try:
+        with processes.interruptible():
+            answer = _answer(request.job, tell)
+    except UsageError as mistake:
+        answer = Answer(mistake=str(mistake))
+    except MachineProblem as problem:
+        answer = Answer(problem=str(problem))
+    except KeyboardInterrupt:
+        answer = Answer(problem="The controller was interrupted.")
+    finally:
+        if isinstance(request.job, Record) and request.job.folder:
+            _give_files_to_owner(Path(request.job.folder))
+    (exchange / messages.ANSWER).write_bytes(msgspec.msgpack.encode(answer))
+
+
+def _interrupt_at_end_of_input() -> None:
+    """The input ends after Ctrl-C on the user's machine, and also if sunder is killed there."""
+    while os.read(sys.stdin.fileno(), 1024):
+        pass
+    os.kill(os.getpid(), signal.SIGINT)
+
+
+def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
+    match job:
+        case Diagnose():
+            return Answer(diagnosis=examine_containers())
+        case Try(nodes=nodes):
+            cluster = Cluster.open(_build_test(nodes))
+            steps = try_database(cluster, lambda has_passed, text: tell((has_passed, text)))
+            return Answer(workloads=cluster.world.run(steps))
+        case Record(nodes=nodes):
+            folder = None if job.folder is None else Path(job.folder)
+            test = _build_test(nodes, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
+            return Answer(recorded=open_session(Cluster.open(test, folder), folder, tell).record(run_phases))
+
+
+def _build_test(nodes: messages.Nodes, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
+    try:
+        plugins.load_all()
+        configuration.check_names(nodes.settings)
+    except UsageError as mistake:
+        raise UsageError(
+            f"{mistake}. The controller runs inside the engine here, so name your own classes by their file, and a "
+            "client program by its image (see `sunder docs macos`)"
+        ) from None
+    test = label(make_test(nodes.settings, schedule, lean=lean))
+    same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
+    return replace(test, world=Inside(**same, project=nodes.project))
+
+
+def _give_files_to_owner(folder: Path) -> None:
+    """The controller runs as root, but the user must be able to remove a run folder."""
+    with suppress(OSError):
+        owner = folder.stat()
+        for path in folder.rglob("*"):
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

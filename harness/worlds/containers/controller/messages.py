@@ -1,0 +1,65 @@
+"""What the user's machine and the controller in the engine send to each other."""
+
+import msgspec
+
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.world import Diagnosis
+from sunder.harness.judging.result import Recorded
+from sunder.harness.worlds.containers.compose import Project
+
+REQUEST, ANSWER = "request", "answer"
+"""The names of two files in a folder that both sides see."""
+
+
+class Nodes(msgspec.Struct, frozen=True, kw_only=True):
+    """Which nodes to start, and which clients."""
+
+    settings: Settings
+    project: Project
+    """The content of the compose file, with images that are built already."""
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Asks for a run, as `World.record` does."""
+
+    nodes: Nodes
+    folder: str | None
+    schedule: bytes
+    lean: bool
+
+
+class Try(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Asks for the steps of `sunder try`."""
+
+    nodes: Nodes
+
+
+class Diagnose(msgspec.Struct, frozen=True, tag=True):
+    """Asks which faults work."""
+
+
+Job = Record | Try | Diagnose
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    job: Job
+    owner: str
+    """The `unique_id` of the process that asks."""
+    environment: dict[str, str]
+
+
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """Has the field that the job asks for, or a message."""
+
+    recorded: Recorded | None = None
+    workloads: list[str] = []
+    diagnosis: Diagnosis | None = None
+    mistake: str = ""
+    """The message of a UsageError."""
+    problem: str = ""
+    """The message of a MachineProblem."""
+
+
+Event = Progress | tuple[bool, str]
+"""A line of the controller's standard output: the progress of a run, or a step of `sunder try`."""

@@ -1,0 +1,145 @@
+"""What a Mac lacks: /proc, some functions of `os`, and a route to containers. Linux can hide all of these."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from commands import ROOT, environment
+from containers import needs_compose, node_image
+from docker_nodes import docker_engine
+from waiting import wait_for
+
+from sunder.harness.common import processes
+from sunder.harness.config import plugins
+from sunder.harness.worlds.containers import image
+from sunder.harness.worlds.containers.controller import outside
+from sunder.harness.worlds.containers.engine import OWNER_LABEL, DockerProblem
+
+WITHOUT_PROC = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /proc && exec "$@"', "sh")
+WITHOUT_ROUTE = ("unshare", "--net")
+
+can_hide = pytest.mark.skipif(
+    not shutil.which("unshare") or bool(subprocess.run([*WITHOUT_PROC, "true"], check=False).returncode),
+    reason="hiding /proc needs root",
+)
+
+
+def start(*arguments: str, at: Path, hide: tuple[str, ...], **variables: str) -> subprocess.Popen[str]:
+    """Starts a command of sunder. It and its workers lack the functions that Python has only on Linux."""
+    (at / "site").mkdir(exist_ok=True)
+    (at / "site/sitecustomize.py").write_text("import os\ndel os.sched_getaffinity, os.fdatasync\n")
+    return subprocess.Popen(
+        [*hide, sys.executable, "-m", "sunder", *arguments],
+        cwd=at,
+        env=environment(PYTHONPATH=f"{ROOT}:{at / 'site'}", COLUMNS="300", **variables),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+def run(
+    command: str, code: int = 0, *, at: Path, hide: tuple[str, ...] = WITHOUT_PROC, **variables: str
+) -> str:
+    process = start(*command.split(), at=at, hide=hide, **variables)
+    printed, _ = process.communicate()
+    assert (process.returncode, "\nTraceback" in f"\n{printed}") == (code, False), printed
+    return printed
+
+
+@pytest.mark.slow
+@can_hide
+def test_planted_bugs_checks_and_campaigns_need_no_proc(tmp_path: Path) -> None:
+    found = run("run --mutant hint-pop-first --seed 1 --time 8s --nemesis-interval 1s", 1, at=tmp_path)
+    assert "the planted bug hint-pop-first was found" in found
+    run("check runs/latest", 1, at=tmp_path)
+    (tmp_path / "night.yaml").write_text(
+        "workloads: register\nnemeses: [kill]\nseeds: 2\ndefaults: {time: 3s, nemesis_interval: 500ms}\n"
+    )
+    run("campaign night.yaml", at=tmp_path)
+    assert "needs Linux with /proc on x86-64" in run("doctor --world vm", at=tmp_path)
+
+
+def test_without_proc_a_living_process_never_seems_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    with_proc = processes.unique_id()
+    with monkeypatch.context() as patch, subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        patch.setattr(processes, "has_proc", lambda: False)
+        without = processes.unique_id(child.pid)
+        assert processes.is_alive(without) and processes.is_alive(with_proc)
+        child.communicate()
+        assert not processes.is_alive(without)
+    assert processes.is_alive(without)  # a process with /proc may be on another machine
+
+
+def test_images_get_packages_for_the_engine(monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = SimpleNamespace(info=lambda: {"Architecture": platform.machine()})
+    assert image._find_other_machine(engine) is None
+    monkeypatch.setattr(sys, "platform", "darwin")
+    assert image._find_other_machine(engine) == platform.machine()
+
+
+@pytest.fixture
+def controller_image(monkeypatch: pytest.MonkeyPatch) -> str:
+    """Builds the image here, because a process without a network cannot download packages."""
+    monkeypatch.setenv(plugins.VARIABLE, "")
+    node_image()
+    with docker_engine() as client:
+        return outside.build_image(client)
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("controller_image")
+@can_hide
+@needs_compose
+def test_a_compose_project_is_tested_without_a_route_to_it(tmp_path: Path) -> None:
+    shutil.copytree(ROOT / "examples/lost-update", tmp_path, dirs_exist_ok=True)
+    command = (
+        "run --client client.py --compose compose.yaml --nemesis none --time 3s --keys 1 --rate 300 --json"
+    )
+    printed = run(command, 1, at=tmp_path, hide=WITHOUT_ROUTE, PYTHON=node_image())
+    result = json.loads(printed.splitlines()[-1])
+    assert result["results"]["counter"]["valid"] == "invalid"
+    assert (tmp_path / result["report"]).is_file()
+    assert "POST /k0" in (tmp_path / "runs/latest/nodes/counter1.log").read_text()
+
+
+@pytest.mark.docker
+@pytest.mark.usefixtures("controller_image")
+@can_hide
+def test_the_controller_in_the_engine_removes_the_nodes_if_sunder_is_killed(tmp_path: Path) -> None:
+    arguments = ("run", "--world", "docker", "--nodes", "3", "--nemesis", "none", "--time", "1h")
+    history = tmp_path / "runs/latest/history.jsonl"
+    with docker_engine() as client, start(*arguments, at=tmp_path, hide=WITHOUT_PROC) as process:
+        try:
+            wait_for(
+                lambda: process.poll() is not None or (history.exists() and b'"ok"' in history.read_bytes())
+            )
+            own: Any = {"label": f"{OWNER_LABEL}=pid/{process.pid}"}
+            running = len(client.api.containers(filters=own))
+        finally:
+            process.kill()
+        assert running == 4, process.communicate()[0]
+        wait_for(lambda: not client.api.containers(all=True, filters=own))
+        assert not client.api.networks(filters=own)
+    for left in Path(os.environ.get("TMPDIR", "/tmp")).glob(f"sunder-controller-pid.{process.pid}-*"):
+        shutil.rmtree(left)
+
+
+@pytest.mark.docker
+def test_a_folder_that_the_engine_does_not_see_is_named(controller_image: str, tmp_path: Path) -> None:
+    # This machine lists a file that the engine does not have.
+    class Unseen(type(tmp_path)):
+        def iterdir(self) -> Any:
+            return iter([self / "only-here"])
+
+    with docker_engine() as client, pytest.raises(DockerProblem, match=r"does not see .*only-here"):
+        outside._run_container(client, controller_image, tmp_path, [Unseen(tmp_path)], print)
