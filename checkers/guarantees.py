@@ -241,6 +241,7 @@ GUARANTEE_TYPES: dict[str, Any] = {
     "watch": bool,
     "lock": bool | LockGuarantee,
     "api": bool | ApiGuarantee,
+    "commands": bool,
     "write_skew": bool,
     "unique_ids": bool | UniqueIdsGuarantee,
     "cart": bool,

@@ -97,7 +97,8 @@ def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True)
     counted = [name for name in checkers if header.guarantees.get(name) or name not in GUARANTEES]
     counted += [name for name in OF_EVERY_SYSTEM if header.guarantees.get(name)]
     found = [each for name in counted for each in proved_by(name, header)]
-    return tuple(dict.fromkeys([*found, *["load"] * is_run, *_of_faults(header)]))
+    has_clients = is_run and "commands" not in found  # a test template proves its own load
+    return tuple(dict.fromkeys([*found, *["load"] * has_clients, *_of_faults(header)]))
 
 
 def proved_by(checker: str, header: Header) -> list[str]:

@@ -23,7 +23,7 @@ FOLDERS = {
     "collections": "set_full cart counter queue partitioned_log unique_ids",
     "transactions": "bank write_skew",
     "api": "api",
-    "health": "availability outages logs crashes properties formation digests preload faults restore",
+    "health": "availability outages logs crashes properties formation digests preload faults restore commands",
 }
 """The checkers in each folder."""
 
@@ -58,6 +58,7 @@ WHERE_GUARANTEED = (
     "write_skew",
     "unique_ids",
     "api",
+    "commands",
     "invariants",
 )
 """The expensive checkers. They run only on request, or if the history declares their guarantee."""
@@ -99,6 +100,7 @@ GUARANTEES = {
     "write_skew": "only one of two conflicting transactions succeeds",
     "unique_ids": "no id is generated twice",
     "api": "concurrent calls answer as they would one after another",
+    "commands": "every command of the test template exits with 0",
     "invariants": "the invariants inside the store hold at every step",
     "availability": "every key can be read once the faults are over",
     "outages": "clients are served again soon after each fault",
@@ -177,7 +179,13 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""
         name = verdict.checker
-        of_clients = name in GUARANTEES and name not in (*OF_EVERY_SYSTEM, "convergence", "invariants", "api")
+        of_clients = name in GUARANTEES and name not in (
+            *OF_EVERY_SYSTEM,
+            "convergence",
+            "invariants",
+            "api",
+            "commands",
+        )
         found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
         return partial(_judge_part, name) if found else None
 

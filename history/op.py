@@ -28,6 +28,9 @@ real nodes, several reads run at the same time, so there are further readers wit
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
+TEST_COMMAND = "test-command"
+"""The operation that runs a command of an Antithesis test template."""
+
 MAINTENANCE = "maintenance"
 """The family of the nemesis's operations that begin an administrative operation, such as a compaction. Observations
 with this name say how they ended."""

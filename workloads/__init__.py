@@ -14,6 +14,7 @@ from sunder.workloads.register import register as REGISTER
 from sunder.workloads.sessions import sessions as SESSIONS
 from sunder.workloads.set import set as SET
 from sunder.workloads.several import Workloads
+from sunder.workloads.template import template as TEMPLATE
 from sunder.workloads.transactions import APPEND, WR
 from sunder.workloads.unique_ids import unique_ids as UNIQUE_IDS
 from sunder.workloads.watch import watch as WATCH
@@ -40,6 +41,7 @@ WORKLOADS = Workloads(
         LOCK,
         WATCH,
         API,
+        TEMPLATE,
     )
 )
 """All workloads by name, in the order in which `sunder run --list` shows them."""

@@ -268,6 +268,10 @@ def _too_late(history: History, fault: Operation) -> str:
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
+    if (
+        "commands" in history.header.guarantees
+    ):  # that checker knows which faults met a test template's commands
+        return ""
     begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     later = (history.events[index] for index in range(begun[0], end))
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):

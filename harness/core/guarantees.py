@@ -27,7 +27,7 @@ from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.properties import properties_of
 from sunder.history.op import BACKUP
 from sunder.nemeses.fault import FAMILIES, FAMILY
-from sunder.workloads import API
+from sunder.workloads import API, TEMPLATE
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Workload
 
@@ -62,6 +62,8 @@ SYNONYMS = {
 def collect(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
     declared, test = database.guarantees_by_checker(workload), database.test
+    if workload.name == TEMPLATE.name:  # sunder has no clients of its own
+        return declared | of_nodes(database, test.families)
     always = {"availability": True, **of_nodes(database, test.families)}
     if database.read_every_node or not (test.world.simulated or database.defines("inspector")):
         always["formation"] = True

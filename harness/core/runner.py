@@ -18,6 +18,7 @@ from sunder.harness.core.phases.observation import Observation, record_formation
 from sunder.harness.core.phases.preload import preload, read_preloaded
 from sunder.harness.core.phases.recovery import recover
 from sunder.harness.core.phases.serial_runs import SerialRuns
+from sunder.harness.core.phases.template import Template
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session, open_session
 from sunder.harness.core.test import Test
@@ -51,19 +52,22 @@ def run(
 
 async def run_phases(session: Session) -> None:
     """Runs all phases of a test. An error in one of them ends the run, but the history is kept."""
-    load = Load(session)
+    template = Template(session)  # the commands of the workload `template`
+    load = Load(session, template)
     observation = Observation(session, load)  # records the state of the nodes in the background
     serial_runs = SerialRuns(session)  # the specification for the workload `api`
     async with session.running_nodes():
         await preload(session)
         await record_first_digest(session)
         await serial_runs.run_samples()
+        await template.run_first()
 
         # Clients send operations, and the nemesis injects the planned faults. Even now, the guarantees must hold.
         session.recorder.begin("safety")
         record_formation(session)
         observation.start()
-        await load.run()
+        async with template.driving():
+            await load.run()
         if session.test.ends_with_clients:  # a quick replay judges only these operations
             await session.nemesis.administrator.finish()
             await observation.stop(wait=False)
@@ -76,6 +80,7 @@ async def run_phases(session: Session) -> None:
 
         # The nodes repair their data, and serve clients again. Clients test this with a new key.
         session.recorder.begin("recovery")
+        await template.finish_drivers()
         new_key = await recover(session)
         await observation.stop()
 
@@ -85,6 +90,7 @@ async def run_phases(session: Session) -> None:
         for part in session.parts():
             await read_final_state(part, new_key)
         await serial_runs.explain_cases()
+        await template.run_last()
         await read_restored_markers(session)
         await read_preloaded(session)
         await record_formation_again(session)

@@ -19,7 +19,7 @@ from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault
-from sunder.workloads import API
+from sunder.workloads import API, TEMPLATE
 from sunder.workloads.workload import Options, Workload
 
 
@@ -186,4 +186,4 @@ class Test:
     @property
     def ends_with_clients(self) -> bool:
         """Whether the run ends as soon as the clients have finished. In a simulation, the later phases cost little."""
-        return self.lean and not self.world.simulated and self.workload.name != API.name
+        return self.lean and not self.world.simulated and self.workload.name not in (API.name, TEMPLATE.name)

@@ -13,7 +13,7 @@ from sunder.harness.core.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
-from sunder.workloads import API, WORKLOADS
+from sunder.workloads import API, TEMPLATE, WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.several import Several, overlap, parts_of
 from sunder.workloads.workload import Options
@@ -41,6 +41,8 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"the client of {database.name} marks no operations: add `@sunder.operation` to its methods (see `sunder docs api-workload`)"
     if workload.name == API.name and (BACKUP in test.families or database.client_type().load is not None):
         yield "the workload api chooses its own calls, and no restore may undo them: leave out backup, and the client's `load`"
+    if TEMPLATE.name in (part.name for part in parts_of(workload)) and database.workloads != (workload.name,):
+        yield "the workload template runs the commands of an Antithesis test template: add --system antithesis"
     # A database that keeps siblings can run every workload that only reads and writes keys.
     keeps_siblings = takes(database.client_type(), "write", "context")
     is_listed = {part.name for part in parts_of(workload)} <= {*database.workloads}

@@ -151,7 +151,7 @@ def _select_needed_checkers(history: History) -> list[str]:
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
     measuring = [*header.checkers] or [
         *_select_suitable_checkers(header),
-        *["outages"] * bool(header.families),
+        *["outages"] * bool(header.families and "commands" not in header.guarantees),
     ]
     # The simulator records an invariant of the store only if it was broken.
     broken = ["invariants"] if not header.checkers and history.select_observations("invariant") else []

@@ -35,6 +35,7 @@ WHOLE = {
     "formation": "it never condemns",
     "restore": "one observation or two failed restores prove it",
     "api": "a case is a single operation",
+    "commands": "one command proves it",
     "digests": "the first and the last answer of two members prove it",
     "preload": "one observation proves it",
     "faults": "it never condemns",

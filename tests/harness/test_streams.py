@@ -17,6 +17,7 @@ from sunder.checkers.registry import run_checker
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.phases.final_reads import read_final_state
 from sunder.harness.core.phases.load import Load
+from sunder.harness.core.phases.template import Template
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.workloads.connection import Delivery
@@ -90,7 +91,7 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
 
     async def phases() -> None:
         session.recorder.begin("safety")
-        await Load(session).run()
+        await Load(session, Template(session)).run()
         session.recorder.begin("final")
         await read_final_state(session, "")
         session.cluster.streams.close()

@@ -694,7 +694,7 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
         assert b"monitor main 10.0.0.1 6379 2" in each.files["/run/sunder/sentinel.conf"]
 
 
-@pytest.mark.parametrize("name", [name for name in DATABASES if name not in ("dynamo", "txdb")])
+@pytest.mark.parametrize("name", [name for name in DATABASES if name not in ("dynamo", "txdb", "antithesis")])
 def test_a_database_needs_only_its_name(name: str) -> None:
     try:
         workload = DATABASES[name].workloads[0]

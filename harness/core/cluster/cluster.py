@@ -80,6 +80,8 @@ class Cluster:
         self.streams = Streams()
         self.cases: dict[str, tuple[CaseRun, str]] = {}
         """The cases of the workload `api` that got answers, each with the node of its client."""
+        self.assertions: dict[str, list[tuple[str, int, int]]] = {}
+        """What the commands of a test template have reported in each container, as in `Output.assertions`."""
         self._drained: dict[Any, list[Any]] = {}
         self._understood = set[str]()
         self._has_begun = False

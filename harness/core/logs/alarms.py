@@ -543,8 +543,9 @@ def record_alarms(
     began_ns = world.summary().began_ns
     matches: dict[str, list[Match]] = {}
     more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
-    for node in sorted([*world.nodes, *cluster.test.supporting_nodes]):
-        output = world.output(node)
+    nodes = {*world.nodes, *cluster.test.supporting_nodes}
+    for node in sorted({*nodes, *cluster.assertions}):
+        output = world.output(node) if node in nodes else Output("")
         found = scan(
             output,
             began_ns=began_ns,
@@ -552,8 +553,9 @@ def record_alarms(
             expected=[each.log for each in database.expected_exits if each.fault in families],
             exits=[each for each in exits if each.node == node],
         )
-        failed, sometimes = assertions(output.assertions)
-        matches[node] = [*found.matches, *failed[:MATCHES_MAX]]
+        failed, sometimes = assertions([*output.assertions, *cluster.assertions.get(node, ())])
+        if node in nodes or failed:
+            matches[node] = [*found.matches, *failed[:MATCHES_MAX]]
         if left_out := found.left_out + len(failed[MATCHES_MAX:]):
             more["left_out"][node] = left_out
         if output.problem:

@@ -8,6 +8,7 @@ from sunder.checkers.health.availability import OK_SHARE_MIN
 from sunder.harness.core import guarantees
 from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.phases.template import Template
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
 from sunder.history.generator import NEVER, Generator, any_of, as_long_as, time_limit, without_faults
@@ -42,8 +43,9 @@ class Load:
     faults.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, template: Template) -> None:
         self._session = session
+        self._template = template
         self._test = test = session.test
         _, self._until_seconds = next(session.seeds)
         # On real nodes, a slow injection postpones the later random faults, and those that miss the end are left out.
@@ -51,7 +53,7 @@ class Load:
         self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
         self._interpreter = Interpreter(
             session.world,
-            self._generator(),
+            template.allow_quiet_periods(self._generator()),
             session.invoker,
             session.nemesis,
             session.recorder,
@@ -132,6 +134,9 @@ class Load:
         Reads alone do not count. Nor do writes alone: each kind of operation must get half of its usual share.
         """
         recorder, now_ns = self._session.recorder, self._session.world.now_ns
+        if self._template.is_used:  # a single command may run all the time, so wait for a fixed time
+            rested_ns = now_ns() + SLOW_NS
+            return lambda: now_ns() >= rested_ns
         before, writes = recorder.served.copy(), recorder.writes
         planned = min(max(SERVED_MIN, self._test.rate * SERVED_SECONDS), SERVED_MAX)
         began_ns = NEVER

@@ -145,8 +145,9 @@ def build_images(project: Project) -> Project:
 
     The user's own tags stay as they are. Raises NodeProblem if a build fails.
     """
+    repository = "-".join(["sunder-built", *re.findall("[a-z0-9]+", project.name)])
     tags = {
-        name: f"sunder-built-{project.name}:{crc32(json.dumps(each['build']).encode()):08x}"
+        name: f"{repository}:{crc32(json.dumps(each['build']).encode()):08x}"
         for name, each in project.services.items()
         if "build" in each
     }

@@ -25,9 +25,13 @@ from sunder.harness.worlds.containers.engine import DockerProblem, labels, open_
 from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, make_tmpfs
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
+from sunder.harness.worlds.containers.services import ENVIRONMENT, VOLUME, ContainerService, pack_volume
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive
+
+COMMANDS = "test-commands"
+"""The name of the log with the output of a test template's commands."""
 
 
 class ComposeContainers(ForeignContainers):
@@ -41,11 +45,17 @@ class ComposeContainers(ForeignContainers):
         run_folder: Path,
         *,
         start_seconds: float,
+        has_template: bool = False,
         **options: Any,
     ) -> None:
-        """`options` are the other arguments of `ForeignContainers`."""
+        """With `has_template`, the containers get what an Antithesis test template needs.
+
+        `options` are the other arguments of `ForeignContainers`.
+        """
         super().__init__([name for name in roles if roles[name] != OTHER], image_tag, run_folder, **options)
-        self.other_logs = tuple(name for name in roles if roles[name] == OTHER)
+        self._others = tuple(name for name in roles if roles[name] == OTHER)
+        self.other_logs = (*self._others, *[COMMANDS] * has_template)
+        self._has_template = has_template
         self._project = project
         self._roles = roles
         self._start_seconds = start_seconds
@@ -87,6 +97,11 @@ class ComposeContainers(ForeignContainers):
                 self.names.setdefault(known, []).extend(
                     self._address(name, each) for each in ([network] if network in own else [*own][:1])
                 )
+        if self._has_template:
+            helper = self._name_helper(self._nodes[0])
+            self.services = [
+                ContainerService(*each, helper, self.log(COMMANDS)) for each in self._ids.items()
+            ]
         return dict(self._addresses)
 
     async def machine(self, node: str, program: Program) -> ContainerNode:
@@ -103,7 +118,7 @@ class ComposeContainers(ForeignContainers):
     def _check_jobs(self) -> None:
         """Raises NotReady if a service without faults has failed, because it may have had to prepare the database."""
         with open_engine() as client:
-            for name in self.other_logs:
+            for name in self._others:
                 state = client.api.inspect_container(self._ids[name])["State"]
                 if state["Status"] == "exited" and state["ExitCode"]:
                     log = client.api.logs(self._ids[name], tail=200).decode(errors="replace")
@@ -162,6 +177,10 @@ class ComposeContainers(ForeignContainers):
                 network: {**given, "ipv4_address": self._address(name, network)}
                 for network, given in own["networks"].items()
             }
+        if self._has_template:
+            own["environment"] = {**own.get("environment", {}), **ENVIRONMENT}
+            volume = self._add_volume(f"template-of-{name}", {})
+            own["volumes"].append({"type": "volume", "source": volume, "target": VOLUME})
         if self._gets_sdk_file(name):
             own["environment"] = {**own.get("environment", {}), SDK_OUTPUT: SDK_FILE}
         return own
@@ -212,8 +231,8 @@ class ComposeContainers(ForeignContainers):
 
     def _gets_sdk_file(self, name: str) -> bool:
         service = self._project.services[name]
-        is_possible = not service.get("read_only") and SDK_OUTPUT not in service.get("environment", {})
-        return is_possible and name in self._nodes
+        is_free = self._has_template or SDK_OUTPUT not in service.get("environment", {})
+        return is_free and not service.get("read_only") and name in self._nodes
 
     def _fixed_subnet(self, network: str) -> IPv4Network | None:
         """Returns the subnet of the file, if a service has a fixed address in it. Other files may mention this address."""
@@ -248,6 +267,8 @@ class ComposeContainers(ForeignContainers):
                 self._ids[name] = api.inspect_container(f"sunder-{self.run_id}-{name}")["Id"]
                 if self._gets_sdk_file(name):
                     api.put_archive(self._ids[name], "/", archive({SDK_FILE: b""}, 0o666))
+                if self._has_template:
+                    api.put_archive(self._ids[name], VOLUME, pack_volume())
             for source, service, target in self._copies.values():
                 # The engine writes into a volume even if the container's own files are read-only.
                 place, name = (target, ".") if source.is_dir() else ("/", target.lstrip("/"))

@@ -141,6 +141,16 @@ def open_engine(answer_s: float = ANSWER_S) -> Generator[Engine]:
         yield client
 
 
+async def ask_engine(question: Callable[[Any], T], limit_s: float = ANSWER_S) -> T:
+    """Calls a function with the SDK's low-level client, in a thread. Raises DockerProblem after the time limit."""
+
+    def ask() -> T:
+        with open_engine() as client:
+            return question(client.api)
+
+    return await call_async(limit_s, ask)
+
+
 def new_run() -> str:
     """Returns a random name for a run."""
     return secrets.token_hex(5)

@@ -270,19 +270,21 @@ class ForeignContainers(Containers):
                     f"{node} could not be started: {trouble.explanation}. If its image is missing, run `docker pull {program.image}`."
                 ) from None
 
+    def _name_helper(self, node: str) -> str:
+        # The engine gives a name to only one container. So only one run can guard a container, even if two start together.
+        return (
+            f"sunder-guard-{self._ids[node][:12]}" if self._running else f"sunder-{self.run_id}-helper-{node}"
+        )
+
     def _make_helper(self, node: str) -> tuple[Engine, str]:
         client = engine()
         self._clients.append(client)
         api = client.api
-        # The engine gives a name to only one container. So only one run can guard a container, even if two start together.
-        name = (
-            f"sunder-guard-{self._ids[node][:12]}" if self._running else f"sunder-{self.run_id}-helper-{node}"
-        )
         made = api.create_container(
             self._image,
             ["infinity"],
             entrypoint=["sleep"],
-            name=name,
+            name=self._name_helper(node),
             labels=labels(self.run_id) | ({GUARDS_LABEL: self._ids[node]} if self._running else {}),
             host_config=api.create_host_config(
                 cap_add=list(HELPER_RIGHTS),

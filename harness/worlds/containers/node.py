@@ -22,8 +22,7 @@ from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     ContainerShell,
     Engine,
-    call_async,
-    open_engine,
+    ask_engine,
 )
 from sunder.harness.worlds.nodes.node import (
     POLL_S_MAX,
@@ -175,22 +174,11 @@ class ContainerNode(RunningNode):
         if is_dead:
             await self._ask(self._note_exits)
         with contextlib.suppress(docker.errors.APIError, tarfile.TarError):  # the container has no such file
-            lines = await self._ask(self._sdk_lines)
+            lines = await self._ask(lambda api: read_lines(api, self.container, SDK_FILE))
             self._note_assertions(line for line in lines if (self.pid, line) not in self._seen_lines)
             self._seen_lines = {(self.pid, line) for line in lines}
         hidden, self._unrecorded = self._unrecorded, []
         return [("", how) for how in hidden]
-
-    def _sdk_lines(self, api: Any) -> list[str]:
-        """Returns the complete lines that the Antithesis SDK has written since the container's last start."""
-        parts, described = api.get_archive(self.container, SDK_FILE)
-        with tarfile.open(fileobj=io.BytesIO(b"".join(parts))) as tar:
-            file = (
-                tar.extractfile(described["name"])
-                if described["size"] and not described["linkTarget"]
-                else None
-            )
-            return file.read().decode(errors="replace").split("\n")[:-1] if file else []
 
     def _note_exits(self, api: Any) -> None:
         """Adds the container's new exits to `_unrecorded`. The engine remembers only its recent events."""
@@ -278,13 +266,17 @@ class ContainerNode(RunningNode):
         return reason_in(printed.decode(errors="replace"))
 
     async def _ask(self, question: Callable[[Any], Any], limit_s: float = ANSWER_S) -> Any:
-        """Calls the engine in a thread."""
+        return await ask_engine(question, limit_s)
 
-        def ask() -> Any:
-            with open_engine() as client:
-                return question(client.api)
 
-        return await call_async(limit_s, ask)
+def read_lines(api: Any, container: str, path: str) -> list[str]:
+    """Returns the complete lines of a file in a container. Raises the SDK's NotFound if there is no such file."""
+    parts, described = api.get_archive(container, path)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(parts))) as tar:
+        file = (
+            tar.extractfile(described["name"]) if described["size"] and not described["linkTarget"] else None
+        )
+        return file.read().decode(errors="replace").split("\n")[:-1] if file else []
 
 
 def address_of(seen: dict[str, Any], usual: str = "") -> str:

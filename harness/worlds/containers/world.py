@@ -17,6 +17,7 @@ from sunder.harness.core.test import Test
 from sunder.harness.core.world import Check, Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld, has_program
+from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.containers.compose import Project
@@ -106,8 +107,11 @@ class ContainerWorld(RealWorld):
         if not (roles := self.choose_roles(database)):
             running = self.finds_running_nodes(database)
             return ForeignContainers(test.nodes, tools, folder, running=running, **options)
-        project, limit = self.read_project(database), database.start_seconds
-        return ComposeContainers(project, roles, tools, folder, start_seconds=limit, **options)
+        options |= {
+            "start_seconds": database.start_seconds,
+            "has_template": test.workload.name == TEMPLATE.name,
+        }
+        return ComposeContainers(self.read_project(database), roles, tools, folder, **options)
 
 
 @dataclass(frozen=True, kw_only=True)

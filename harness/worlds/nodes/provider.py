@@ -8,11 +8,12 @@ import io
 import re
 import secrets
 import tarfile
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
+from sunder.harness.core.services import Service
 from sunder.harness.core.world import Support
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
@@ -27,6 +28,9 @@ class Provider:
 
     other_logs: tuple[str, ...] = ()
     """The names of further logs that help to understand the nodes."""
+
+    services: Sequence[Service] = ()
+    """The containers in which the commands of a test template can run. Filled by `prepare`."""
 
     stays_reachable = False
     """Whether users can still connect to the nodes after the run."""

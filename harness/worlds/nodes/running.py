@@ -20,6 +20,7 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
+from sunder.harness.core.services import Service
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
 from sunder.harness.worlds.nodes import names
@@ -115,6 +116,10 @@ class NodesWorld:
     def node(self, name: str) -> RunningNode:
         """Returns the node with this name, which must have been started."""
         return self._nodes[name]
+
+    @property
+    def services(self) -> Sequence[Service]:
+        return self.provider.services
 
     def report_to(self, recorder: Recorder) -> None:
         """Does nothing, because real nodes show only what they are asked for."""

@@ -14,6 +14,7 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
+from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.node import RunningNode
@@ -93,7 +94,7 @@ class RealWorld(World):
             yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
         if "client" in test.families and not (self.moves_controller or processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
-        if not database.client_port:
+        if not database.client_port and test.workload.name != TEMPLATE.name:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < database.nodes_min and self.starts_programs(database):
             yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"

@@ -27,7 +27,11 @@ def find_images(project: Project) -> tuple[Project, dict[str, str], dict[str, Pa
     of images to their IDs, and from paths in the machine to local files and folders. Raises DockerProblem if something
     is missing.
     """
+    built = [name for name, each in project.services.items() if "build" in each]
     project = compose.build_images(project)
+    # The tags of built images depend on the path of the project, but the machine must not.
+    names = {each["image"]: _name(each["image"]) for each in project.services.values()}
+    names |= {project.services[name]["image"]: f"built:{name}" for name in reversed(built)}
     places: dict[Path, str] = {}
 
     def move(user: str, path: str) -> str:
@@ -47,7 +51,7 @@ def find_images(project: Project) -> tuple[Project, dict[str, str], dict[str, Pa
             {**each, "source": move(name, each["source"])} if each["type"] == "bind" else each
             for each in service.get("volumes", ())
         ]
-        return {**service, "image": _name(service["image"]), "pull_policy": "never", "volumes": volumes}
+        return {**service, "image": names[service["image"]], "pull_policy": "never", "volumes": volumes}
 
     def move_files(listed: dict[str, Any]) -> dict[str, Any]:
         return {
@@ -56,9 +60,10 @@ def find_images(project: Project) -> tuple[Project, dict[str, str], dict[str, Pa
         }
 
     with open_engine() as client:
-        images = {_name(each["image"]): _id(client, each["image"]) for each in project.services.values()}
+        images = {name: _id(client, image) for image, name in names.items()}
     moved = replace(
         project,
+        name="",
         services={name: move_service(name, each) for name, each in project.services.items()},
         configs=move_files(project.configs),
         secrets=move_files(project.secrets),

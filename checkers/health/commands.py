@@ -1,0 +1,110 @@
+"""Checks that the commands of an Antithesis test template exit with 0, and that they ran under the faults.
+
+Each command is one operation, whose key is the name of its file. It is `ok` if it exited with 0, `fail` if it could not
+be started, and otherwise `info`. The checker `logs` judges the assertions that commands report.
+"""
+
+import msgspec
+
+from sunder.checkers.health.faults import family_of
+from sunder.checkers.health.logs import last_fault, when
+from sunder.checkers.verdict import (
+    Anomaly,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    how_often,
+    mark_met,
+    mark_unmet,
+)
+from sunder.history.history import History, Operation
+from sunder.history.op import TEST_COMMAND
+
+DRIVERS = ("parallel_driver_", "serial_driver_", "singleton_driver_", "anytime_")
+"""The prefixes of the commands that run under faults."""
+
+LAST = ("eventually_", "finally_")
+
+
+class Ended(msgspec.Struct):
+    """The `meta` of a command's completion."""
+
+    container: str = ""
+    status: int | None = None
+    """The exit status. None if the command was not started, or if it was killed together with its container."""
+    output: tuple[str, ...] = ()
+    """The last lines of a command that has failed."""
+    stopped: bool = False
+    """Whether sunder has killed the command, because its time was over."""
+
+
+class Commands:
+    name = "commands"
+
+    def check(self, history: History) -> Verdict:
+        try:
+            ran = [
+                (op, msgspec.convert(op.complete.meta if op.complete else {}, Ended))
+                for op in history.select(TEST_COMMAND)
+            ]
+            skipped = [
+                msgspec.convert(op.value, str) for op in history.select_observations("skipped-command")
+            ]
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"the end of a test command is malformed: {problem}") from None
+        failed: dict[str, list[tuple[Operation, Ended]]] = {}
+        for op, ended in ran:
+            if ended.status:
+                failed.setdefault(str(op.key), []).append((op, ended))
+        drivers = [op for op, _ in ran if str(op.key).startswith(DRIVERS) and op.type != "fail"]
+        met = {
+            family_of(fault)
+            for fault in history.nemesis
+            if fault.type == "ok" and not fault.invoke.meta.get("heal")
+            if any(op.index < fault.end and fault.index < op.end for op in drivers)
+        }
+        unmet = [family for family in history.header.families if family not in met]
+        return conclude(
+            history,
+            self,
+            [_describe_failure(history, each) for each in failed.values()],
+            evidence={"commands": len(ran), "succeeded": sum(op.type == "ok" for op, _ in ran)},
+            proofs=[] if failed else [_prove(history, ran, skipped, has_met_faults=bool(met))],
+            not_judged=[f"the commands under {' and '.join(unmet)}, because none ran at that time"]
+            * bool(unmet),
+        )
+
+
+def _describe_failure(history: History, failed: list[tuple[Operation, Ended]]) -> Anomaly:
+    op, ended = failed[0]
+    said = f": {ended.output[-1]}" if ended.output else ""
+    more = f" ({len(failed)} times)" if len(failed) > 1 else ""
+    message = f"Failed command: {op.key} on {ended.container} exited with status {ended.status}{when(op.end_ns)}{more}{said}"
+    steps = [(op, f"exited with status {ended.status}")]
+    found = anomaly("failed", op.key, message, steps, context=last_fault(history, op.end_ns))
+    return msgspec.structs.replace(found, trace=ended.output, origin=f"command/{op.key}")
+
+
+def _prove(
+    history: History, ran: list[tuple[Operation, Ended]], skipped: list[str], *, has_met_faults: bool
+) -> Proof:
+    name, succeeded = Commands.name, [str(op.key) for op, _ in ran if op.type == "ok"]
+    for op, ended in ran:
+        # Only a fault on its own container, or the end of the run, may keep a command from finishing.
+        is_excused = str(op.key).startswith(DRIVERS) and (
+            ended.stopped or ended.container in history.header.nodes
+        )
+        if op.type != "ok" and not is_excused:
+            return mark_unmet(
+                name, f"{op.key} did not finish: {op.complete.error if op.complete else 'the history ends'}"
+            )
+    if skipped:
+        return mark_unmet(name, skipped[0])
+    if not any(each.startswith((*DRIVERS, *LAST)) for each in succeeded):
+        return mark_unmet(name, "no driver and no final check has finished, so nothing was tested")
+    if history.header.families and not has_met_faults:
+        return mark_unmet(name, "no command ran while a fault struck: shorten --nemesis-interval")
+    counts = [f"{each} {how_often(succeeded.count(each))}" for each in dict.fromkeys(succeeded)]
+    return mark_met(name, f"these commands exited with 0: {', '.join(counts)}")
