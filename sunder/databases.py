@@ -6,7 +6,8 @@ A database is loaded when it is first used, because it may need a driver.
 from importlib import import_module
 from typing import Any
 
-from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.registry import DATABASES, SHIPPED, MissingDriver
+from sunder.harness.core.client import describe
 
 APIS = ("EtcdApi", "RedisApi", "S3Api")
 """Clients for the workload `api` that work with every compatible server."""
@@ -14,9 +15,10 @@ APIS = ("EtcdApi", "RedisApi", "S3Api")
 
 def __getattr__(name: str) -> Any:
     if name in APIS:
-        return getattr(
-            import_module(f"sunder.harness.databases.apis.{name.removesuffix('Api').lower()}"), name
-        )
+        try:
+            return getattr(import_module(f"{SHIPPED}.apis.{name.removesuffix('Api').lower()}"), name)
+        except ModuleNotFoundError as missing:
+            raise MissingDriver(f"{name} needs a driver. {describe(missing)}") from None
     if name[:1].isupper() and name.lower() in DATABASES:
         return DATABASES[name.lower()]
     raise AttributeError(f"sunder has no database {name!r}: `sunder run --list` shows all of them")

@@ -42,12 +42,17 @@ NAMED_MAX = 3
 """The maximum number of missing writes that one anomaly names."""
 
 
-class ConvergenceCounts(msgspec.Struct):
-    """Statistics about all keys and hints, which the verdict reports as evidence."""
+class KeyCounts(msgspec.Struct):
+    """Statistics about all keys, which the verdict reports as evidence."""
 
     keys: int = 0
     keys_diverged: int = 0
     """The number of keys whose home replicas differ, including allowed differences."""
+
+
+class ConvergenceCounts(KeyCounts):
+    """The same for a database whose hints were observed."""
+
     hints_seen: int = 0
     """The number of durable hints that were observed. Each hint is counted once."""
     hints_delivered: int = 0
@@ -67,7 +72,7 @@ class Convergence:
             or history.select_observations("answer")
             or history.select_observations("agreement")
         ):
-            return _compare_answers(history, counts, measured)
+            return _compare_answers(history, KeyCounts(), measured)
         doubts: list[str] = []
         undecided: list[str] = []
         diverged = _diverged_keys(history, after, counts, doubts)
@@ -127,7 +132,7 @@ def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
     return [anomaly("slow", None, message, [(op, "the last difference") for op in look.proof])]
 
 
-def _compare_answers(history: History, counts: ConvergenceCounts, measured: Measured | None) -> Verdict:
+def _compare_answers(history: History, counts: KeyCounts, measured: Measured | None) -> Verdict:
     """Judges the comparison of all nodes' answers after the heal (harness/core/phases/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
     for look in history.select_observations("answer"):

@@ -4,11 +4,12 @@ The obligation `load` is met only if enough operations of each kind succeeded du
 An operation that consists of several requests counts as one.
 """
 
+import re
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import pairwise
-from typing import Any
+from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health.faults import family_of, find_strike
@@ -115,12 +116,15 @@ class Availability:
             or _unchosen(history)
             or _read_too_late(history)
         )
+        why = _explain_failed_start(history, absent)
         unknown = untested or "".join(
-            f"{', '.join(late)} did not serve clients again after the last fault ({reason})"
+            f"{', '.join(late)} did not serve clients again after the last fault ({reason}){why}"
             for reason in [*late.values()][:1]
         )
         # If no operation succeeded, the cluster never worked, so failed reads prove nothing.
-        anomalies = [_unavailable(tries[0].key, tries, worked) for tries in unavailable] if worked else []
+        anomalies = (
+            [_unavailable(tries[0].key, tries, worked, why) for tries in unavailable] if worked else []
+        )
         not_judged = [
             f"the data of {node}, which did not serve clients again after the last fault" for node in absent
         ]
@@ -347,7 +351,37 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
     return windows
 
 
-def _unavailable(key: Any, tries: list[Operation], worked: Operation) -> Anomaly:
+def _explain_failed_start(history: History, absent: Iterable[str]) -> str:
+    """Names a node that was absent at the end, its upgrade, and what its log said when it failed to start.
+
+    Returns a clause that begins with a semicolon, or "" if no start has failed.
+    """
+    restarts = [op for op in history.harness_operations if op.f == "restart" and op.complete is not None]
+    for node in absent:
+        upgrade, log = "", ""
+        for op in restarts:
+            after = _field(op.complete and op.complete.value, "after")
+            if (said := _field(after, node)) is None:
+                continue
+            if _field(op.invoke.value, "upgraded"):
+                version = _field(op.invoke.value, "version")
+                upgrade = (
+                    f" after its upgrade{f' to {version}' if version else ''} at {op.invoke.time / 1e9:.1f} s"
+                )
+            if str(said).startswith("answers"):
+                upgrade, log = "", ""
+            elif found := re.search(r"its log .*?(?=, version \S*$|$)", str(said)):
+                log = f", and {found[0]}"
+        if upgrade or log:
+            return f"; {node} did not start{upgrade}{log}"
+    return ""
+
+
+def _field(value: Any, name: str) -> Any:
+    return cast("Mapping[str, Any]", value).get(name) if isinstance(value, Mapping) else None
+
+
+def _unavailable(key: Any, tries: list[Operation], worked: Operation, why: str) -> Anomaly:
     steps: list[Step] = [
         (tries[-1], f"the last of {len(tries)} attempts after the heal; none succeeded"),
         (worked, "succeeded, so the cluster was working"),
@@ -355,7 +389,7 @@ def _unavailable(key: Any, tries: list[Operation], worked: Operation) -> Anomaly
     error = next((op.complete.error for op in reversed(tries) if op.complete and op.complete.error), None)
     said = f" ({error})" if error else ""
     attempts = f"all {len(tries)} attempts" if len(tries) > 1 else "the only attempt"
-    message = f"Unavailable key: {key} could not be read after the heal; {attempts} failed{said}"
+    message = f"Unavailable key: {key} could not be read after the heal; {attempts} failed{said}{why}"
     context: list[Step] = [(op, "the first attempt") for op in tries[:-1][:1]]
     return anomaly(
         "unavailable-after-heal", key, message, steps, context=context, obligation=Availability.name

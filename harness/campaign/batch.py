@@ -103,7 +103,7 @@ def _answers(requests: Sequence[Request], execute: str, seconds: float, code: by
                 return
             here = msgspec.structs.replace(request, runs=str(runs) if request.runs is not None else None)
             answer = worker.run(here)
-            worker.shrink(request.settings, answer.result)
+            worker.shrink(request.settings, answer.result, request.shrink_seconds)
             yield pack_folder(answer)
 
 

@@ -49,6 +49,11 @@ RESERVE = 0.2
 cause.
 """
 
+BUILD_RESERVE = 0.6
+BUILD_RESERVE_SECONDS = 3600.0
+"""A search in the user's repository needs builds and real nodes. So the reserve grows to this share of the budget, but
+only up to this time. Five sixths of it are for the search."""
+
 
 class Campaign:
     """One night of a campaign. `results` runs the remaining jobs, and `finish` marks the night as complete."""
@@ -60,7 +65,7 @@ class Campaign:
         the campaign's folder cannot be used.
         """
         self.plan = plan
-        self.revision = revision()
+        self.revision = plan.repository.revision() if plan.repository else revision()
         self.run_jobs = run_jobs or pool.run_jobs
         self.end = inf
         """The time at which the budget is spent, on the monotonic clock."""
@@ -127,7 +132,7 @@ class Campaign:
         stored.
         """
         if self.plan.budget_seconds is not None:
-            self.end = time.monotonic() + self.plan.budget_seconds
+            self.end = time.monotonic() + self.plan.budget_seconds - self.plan.build_seconds
 
         def watch(running: Sequence[Job], shrinking: Sequence[Job]) -> None:
             look(self.tally.describe(running, time.monotonic(), self.end, shrinking=shrinking))
@@ -140,11 +145,12 @@ class Campaign:
                     runs=str(self.plan.folder),
                     attempts_max=1 + self.plan.file.retries,
                     go_on=lambda: time.monotonic() < self.jobs_end,
-                    is_late=lambda: time.monotonic() >= (self.jobs_end + self.end) / 2,
+                    is_late=lambda: time.monotonic() >= self.search_start,
                     watch=watch,
                     again=self.plan.file.again,
                     branches=self.plan.file.branches,
                     unshrunk=self.unshrunk,
+                    shrink_seconds=self.plan.shrink_seconds,
                 )
             ) as running:
                 for done in map(self._without_folder, running):
@@ -163,8 +169,17 @@ class Campaign:
         """The time after which no further job may start. After a failure, a part of the budget is reserved for
         examining it.
         """
-        reserve_seconds = RESERVE * (self.plan.budget_seconds or 0)
+        budget_seconds = self.plan.budget_seconds or 0
+        for_builds = min(BUILD_RESERVE * budget_seconds, BUILD_RESERVE_SECONDS) if self.plan.repository else 0
+        reserve_seconds = max(RESERVE * budget_seconds, for_builds)
         return min(self.end, max(self.end - reserve_seconds, self.failed_at))
+
+    @property
+    def search_start(self) -> float:
+        """The time at which running jobs are stopped, so that the search for causes can begin."""
+        if self.end == inf:
+            return inf
+        return self.jobs_end + (self.end - self.jobs_end) * (1 / 6 if self.plan.repository else 1 / 2)
 
     def is_late(self) -> bool:
         """Returns whether the budget is spent, so that everything must end."""

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from functools import cache
+from math import inf
 from pathlib import Path
 
 import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import config, grouping
+from sunder.harness.campaign import config, grouping, pool
 from sunder.harness.campaign import dask as clusters
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes import exports, junit, message, pages, summary, webhook
@@ -20,9 +23,8 @@ from sunder.harness.campaign.outcomes.database import MISSED, not_written
 from sunder.harness.campaign.versions import Releases
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.configuration import own_settings
-from sunder.harness.config.registry import find_world
-from sunder.harness.planted_bugs.apply import top
+from sunder.harness.config.registry import DATABASES, find_world
+from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce import capsule
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import incomplete
@@ -49,8 +51,11 @@ def lacks_commit(running: campaigns.Campaign, releases: Releases | None, entry: 
     bug = entry.bug
     if bug.commit or bug.between or bug.inherited or bug.id.startswith(MISSED) or not entry.jobs:
         return False
-    simulated = find_world(running.outcomes.example(bug).world).simulated
-    has_versions = (top() / ".git").exists() if simulated else releases is not None
+    example = running.outcomes.example(bug)
+    settings = Settings(system=example.system, world=example.world)
+    has_versions = (releases is not None and not find_world(example.world).simulated) or (
+        example.system in DATABASES and any(each.covers(settings) for each in running.plan.repositories)
+    )
     return has_versions and entry.verdict is not Valid.HARNESS_ERROR
 
 
@@ -65,10 +70,18 @@ def summarise_night(running: campaigns.Campaign) -> summary.Summary:
         running.night,
         notes=plan.notes,
         left=running.left,
+        forge=next((each.forge() for each in plan.repositories), ""),
         planned=[
             Job(c) for c in plan.configurations if c.mutant is None and c.system not in running.untested
         ],
     )
+
+
+def write_page(running: campaigns.Campaign, progress: str) -> None:
+    """Writes the page of a night that has not ended yet."""
+    with tolerating(running.plan.folder):
+        now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+        pages.write(running.plan.folder, summarise_night(running), running.outcomes, f"{now}: {progress}")
 
 
 def delete_summaries(folder: Path) -> None:
@@ -82,23 +95,36 @@ def trace_bugs(
 ) -> None:
     """Uses `machines` to find the commits or versions that introduced the night's bugs."""
     plan = running.plan
+    doing = ["searching for the commits that cause the failures"]
+    write_page(running, doing[0])
     try:
         with screen.line() as show:
 
+            def describe() -> str:
+                left = max(0.0, running.end - time.monotonic())
+                return doing[0] + (f"; at most {screen.duration(left)} left" if left < inf else "")
+
             def tell(text: str) -> None:
-                show(lambda: text)
+                doing[0] = text
+                show(describe)
+
+            def go_on() -> bool:
+                show(describe)  # a single build or attempt may take minutes
+                return not running.is_late()
 
             search = grouping.Search(
                 tell=tell,
+                repositories=plan.repositories,
                 releases=releases,
                 revision=running.revision,
                 since=since,
-                own={pair for s in plan.configurations for pair in own_settings(s).items()},
+                own=plan.own_settings,
                 workers=plan.workers or machines.threads(),
+                clusters=min(plan.workers or pool.clusters_max(), pool.clusters_max()),
                 run_jobs=machines.run_jobs,
                 branches=plan.file.branches,
                 replay=machines.replay,
-                go_on=lambda: not running.is_late(),
+                go_on=go_on,
             )
             grouping.group(running.outcomes, running.night, plan.folder, search)
     except KeyboardInterrupt:

@@ -17,6 +17,7 @@ from sunder.harness.campaign import notes
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.outcomes import webhook
+from sunder.harness.campaign.repository import Repository, own_repositories
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.yaml_text import read_yaml
@@ -30,6 +31,9 @@ JOBS_MAX = 1_000_000
 """The maximum number of jobs in a campaign. More would need too much memory."""
 
 CONFIGURATIONS_MAX = 20_000
+
+SHRINK_SHARE = 0.05
+"""The share of the budget that shrinking one job of the user's repository may take. The search for commits needs the rest."""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +63,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     webhook: str | None = None
     notes: dict[str, Note] = {}
     """What people decided about bugs, by the id of the bug."""
+    repository: Repository | None = None
+    """The user's repository, if the file has a build command."""
+    build_seconds: float = 0.0
+    """How much of the budget the build has taken."""
 
     @property
     def folder(self) -> Path:
@@ -68,6 +76,23 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def configurations(self) -> tuple[Settings, ...]:
         return tuple(itertools.chain.from_iterable(part.configurations for part in self.parts))
+
+    @property
+    def repositories(self) -> tuple[Repository, ...]:
+        """The repositories in which to search for the causes of failures."""
+        return (self.repository,) if self.repository else own_repositories()
+
+    @property
+    def own_settings(self) -> set[tuple[str, str]]:
+        """The settings that only the user may choose, such as hosts. Each is a pair of its key and its value as text."""
+        return {pair for each in self.configurations for pair in configuration.own_settings(each).items()}
+
+    @property
+    def shrink_seconds(self) -> float | None:
+        """The time limit for shrinking the failures of one job. None for the usual limit."""
+        if self.file.shrink is not None:
+            return positive_seconds("shrink", str(self.file.shrink)) if self.file.shrink else 0.0
+        return SHRINK_SHARE * self.budget_seconds if self.repository and self.budget_seconds else None
 
     def missing(self, *, optional: bool) -> dict[str, str]:
         """Returns the systems that cannot run here, each with the reason. Considers only parts with this value of
@@ -127,7 +152,11 @@ class File(_Part, kw_only=True):
 
     name: str | None = None
     parts: Annotated[list[dict[str, Any]], Meta(min_length=1)] | None = None
+    build: Annotated[str, Meta(min_length=1)] | None = None
+    """The shell command that builds the database. It runs in the folder of the file."""
     budget: str | int | float | None = None
+    shrink: str | bool | None = None
+    """The time limit for shrinking the failures of one job."""
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
     """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs always run twice."""
@@ -147,6 +176,15 @@ def read(path: Path, **own: Any) -> Plan:
     """
     read = plan(read_yaml(path), name=path.stem, source=str(path), **own)
     return msgspec.structs.replace(read, notes=notes.read(notes.file_for(path)))
+
+
+def read_header(path: Path) -> File:
+    """Reads a campaign file, but not its configurations, which may need a program that is not built yet.
+
+    The result always has a name. Raises UsageError if the file is not valid.
+    """
+    file = decode(read_yaml(path), File, str(path))
+    return msgspec.structs.replace(file, name=checked_name(file.name or path.stem, str(path)))
 
 
 def checked_name(name: object, source: str) -> str:
@@ -170,6 +208,8 @@ def plan(content: Mapping[str, Any], *, name: str, source: str, **own: Any) -> P
     name = checked_name(file.name or name, source)
     if file.notify not in webhook.WHEN:
         raise refuse_unknown(f"notify in {source}", file.notify, webhook.WHEN)
+    if file.shrink:
+        positive_seconds("shrink", str(file.shrink))
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
         raise UsageError(
             f"{source}: pages cannot be {file.pages!r}: write the address of the campaign's folder, such as https://ci.example.org/nightly"

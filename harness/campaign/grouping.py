@@ -82,13 +82,13 @@ def group(outcomes: Outcomes, night: Night, folder: Path, search: Search = Searc
 def _compare_with_main(
     tracer: Tracer, described: Mapping[str, Bug], searched: Mapping[str, Sequence[tuple[Cause, Shape]]]
 ) -> dict[str, Bug]:
-    """Returns a bug for each fingerprint in the simulator, which says whether the main branch has these failures too."""
+    """Returns a bug for each fingerprint that was compared, which says whether the main branch has these failures too."""
     # If no failure is old, nothing suggests that one without a shrunk run could be.
     doubts = not tracer.search.go_on() or any(c.inherited for each in searched.values() for c, _ in each)
     found: dict[str, Bug] = {}
     for finding in tracer.findings:
         name = finding.fingerprint
-        if name not in found and finding.job in tracer.simulated and (name in searched or doubts):
+        if name not in found and (name in searched or (doubts and finding.job in tracer.simulated)):
             bug = described.get(name) or _from_finding(name, tracer.findings)
             found[name] = _copy_comparison(bug, tracer.compare_with_main(name, searched.get(name, ())))
     return found

@@ -98,12 +98,12 @@ class Worker:
             self.close()
             return fail_job(s, message, error=errors)
 
-    def shrink(self, settings: Settings, result: Result) -> list[FinishedJob]:
+    def shrink(self, settings: Settings, result: Result, seconds: float | None = None) -> list[FinishedJob]:
         """Shrinks the failure of a job, if that is possible. If the process dies, the result of the job stays the
         same. Returns an empty list, because shrinking gives no new result.
         """
-        if may_shrink(settings, result):
-            shrunk = self.run(Request(settings=settings, failure=result.path)).result
+        if may_shrink(settings, result) and seconds != 0:
+            shrunk = self.run(Request(settings=settings, failure=result.path, shrink_seconds=seconds)).result
             if shrunk.verdict is Valid.HARNESS_ERROR and not self._stopped:
                 why = (shrunk.error.splitlines() or [shrunk.message])[-1]
                 screen.note(f"the failure in {result.path} could not be shrunk: {why}")
@@ -220,7 +220,9 @@ class Pool(Scheduler):
             job, result = found
             slot = self.free.pop()
             slot.mutant, slot.jobs = None, ((job, 1),)
-            shrinking = self.threads.submit(self.workers[slot.worker].shrink, job.settings, result)
+            shrinking = self.threads.submit(
+                self.workers[slot.worker].shrink, job.settings, result, self.shrink_seconds
+            )
             self.begin(slot, shrinking, shrinks=True)
         super().assign()
 

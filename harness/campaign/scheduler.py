@@ -81,6 +81,9 @@ class Scheduler(ABC):
     unshrunk: list[tuple[Job, Result]] = field(default_factory=list[tuple[Job, Result]])
     """Failures that are stored, but not shrunk yet."""
 
+    shrink_seconds: float | None = None
+    """The time limit for shrinking the failures of one job, if it is shorter than the usual one."""
+
     clusters_max: int = 1
     """The maximum number of database clusters in containers that run at once."""
     simulated_max: int | None = None
@@ -143,7 +146,13 @@ class Scheduler(ABC):
 
     def build_request(self, job: Job) -> Request:
         twice = None if self.again is None else job.is_sampled(self.again)
-        return Request(settings=job.settings, runs=self.runs, twice=twice, branches=self.branches)
+        return Request(
+            settings=job.settings,
+            runs=self.runs,
+            twice=twice,
+            branches=self.branches,
+            shrink_seconds=self.shrink_seconds,
+        )
 
     def startable(self) -> set[str]:
         """Returns the worlds in which another job may start now."""

@@ -11,6 +11,7 @@ import hashlib
 import re
 import time
 from collections import Counter
+from math import inf
 from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
@@ -91,15 +92,15 @@ class Shrinker:
         self._examples: Counter[str] = Counter()
         self._shrunk: set[tuple[str, str]] = set()
 
-    def shrink(self, job: Path, settings: Settings) -> None:
+    def shrink(self, job: Path, settings: Settings, seconds: float | None = None) -> None:
         """Shrinks each kind of failure in a job's run folder, unless there are enough examples of it.
 
-        `settings` are the settings of the job, with its hosts and paths.
+        `settings` are the settings of the job, with its hosts and paths. `seconds` shortens the time limit.
         """
         # Turn garbage collection on again. Workers turn it off for single runs, but shrinking makes many runs.
         gc.enable()
         source = inputs.read(job)
-        until = time.monotonic() + limit_seconds(settings)
+        until = time.monotonic() + min(limit_seconds(settings), inf if seconds is None else seconds)
         for signature, failure in source.signatures().items():
             fingerprint = failure_names.fingerprint(settings.system, *signature)
             example = (settings.title, fingerprint)

@@ -5,6 +5,9 @@ their failures, and the search continues with the failures that remain.
 
 For a pull request, a bug of the main branch must not excuse a new one. So the jobs also run on the main branch, and then
 without the commits that cause the old bugs.
+
+Jobs on real nodes take too long to run again in this way. Instead, each kind of failure in each configuration is
+compared on its own.
 """
 
 from __future__ import annotations
@@ -31,8 +34,10 @@ from sunder.harness.campaign.dask import ClusterLost
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.outcomes.database import Commit, Finding, run_name
 from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.repository import UNUSABLE, BuildFailed, Checkout
 from sunder.harness.campaign.versions import UNKNOWN, Cause, Search, Versions
-from sunder.harness.common import scratch
+from sunder.harness.campaign.versions_on_nodes import Attempts, VersionsOnNodes
+from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import failure_names, run_files
@@ -118,11 +123,14 @@ class Tracer:
         self.nodes = Lock()
         """Locked while a run on real nodes is repeated. Only one is repeated at a time, because such runs share hosts
         and memory."""
+        self.attempts: Attempts = {}
 
     def causes(self, folder: Path) -> Generator[tuple[Shape, Cause]]:
         """Yields the causes of the failures, each as soon as it is known. `folder` is the campaign's folder."""
         shapes = _shapes(self.findings, folder)
-        workers = min(self.search.workers, len(shapes))
+        # A build may write outside its copy of the repository, such as the tag of an image. So only one runs at a time.
+        builds = any(each.build for each in self.search.repositories)
+        workers = min(1 if builds else self.search.workers, len(shapes))
         with ExitStack() as stack:
             for _ in range(workers):
                 self.copies.put(stack.enter_context(_versions(self.search)))
@@ -152,7 +160,8 @@ class Tracer:
         for each in self._causes(shapes, pool):
             found.append(each)
             yield each
-        if not all(cause.inherited for _, cause in found) or not found or self.search.run_jobs is None:
+        shapes = [shape for shape in shapes if _is_simulated(shape.run)]
+        if not all(cause.inherited for _, cause in found) or not shapes or self.search.run_jobs is None:
             return
         self._compare(folder)
         if not any(before.is_lower_than(now) for before, now in self.rates.values()):
@@ -182,13 +191,13 @@ class Tracer:
                     self.search.workers,
                     attempts_max=1,
                     branches=self.search.branches,
-                    variables=versions.variables,
+                    variables=versions.checkout.variables,
                     go_on=self.search.go_on,
                     is_late=lambda: not self.search.go_on(),
                 )
                 shown: dict[tuple[int, int], tuple[str, ...]] = {}
-                old = versions.check_out(self.search.since, ())
-                with suppress(subprocess.CalledProcessError, ClusterLost), old, closing(running):
+                old = versions.checkout.at(self.search.since, ())
+                with suppress(*UNUSABLE, ClusterLost), old, closing(running):
                     for done in running:
                         if done.verdict is not Valid.HARNESS_ERROR:
                             shown[jobs[done.job]] = done.result.fingerprints
@@ -207,7 +216,11 @@ class Tracer:
         if before.is_lower_than(now) or any(not (c.inherited or c.undecided) for c, _ in searched):
             return UNKNOWN
         # A run that was shrunk for another failure proves nothing about this one.
-        own = [c for c, shape in searched if shape.run == small_runs.folder_of(shape.run.parent, fingerprint)]
+        own = [
+            cause
+            for cause, (run, _, _) in searched
+            if run == small_runs.folder_of(run.parent, fingerprint) or not _is_simulated(run)
+        ]
         if before.matched or (own and all(cause.inherited for cause in own)):
             return Cause(inherited=True)
         return Cause(undecided=True)
@@ -294,14 +307,16 @@ class Tracer:
         }
         if self.search.since and (known := fingerprints & explained):
             return self.explained[min(known)]
-        if _is_simulated(shape.run):
-            with self._copy() as versions:
-                found = self._guilty(shape.run, versions)
-        elif self.search.releases is not None:
+        settings = run_folder.read_run(shape.run).settings
+        is_simulated = find_world(settings.world).simulated
+        if self.search.releases is not None and not is_simulated:
             with self.nodes:
                 found = self.search.releases.cause(shape.run, self.search)
-        else:
+        elif not any(each.covers(settings) for each in self.search.repositories):
             found = UNKNOWN
+        else:
+            with self._copy() as versions:
+                found = self._guilty(shape.run, versions) if is_simulated else self._on_nodes(shape, versions)
         if found.commits:
             self.explained.update(dict.fromkeys(fingerprints, found))
             self.proved.update(found.commits)
@@ -316,8 +331,24 @@ class Tracer:
         found = UNKNOWN if inherited and not self.behind else self._commits(run, versions)
         return msgspec.structs.replace(found, inherited=bool(inherited))
 
+    def _on_nodes(self, shape: Shape, copies: Sequence[Versions]) -> Cause:
+        """Searches for the cause of one kind of failure on real nodes."""
+        versions = [
+            VersionsOnNodes(each.checkout, self.search, shape.worst, self.attempts) for each in copies
+        ]
+        with self.nodes:
+            run = shape.run
+            if versions and small_runs.is_small(run) and not versions[0].is_reproducible(run):
+                run = run.parent  # the complete run has more chances to fail
+            if (
+                self.search.since
+                and (inherited := _is_inherited(versions, run, self.search.since, ())) is not False
+            ):
+                return Cause(inherited=True) if inherited else Cause(undecided=True)
+            return self._commits(run, versions)
+
     def _commits(self, run: Path, versions: Sequence[Versions]) -> Cause:
-        """Searches for the commits that cause the failure of a run in the simulator."""
+        """Searches for the commits that cause the failure of a run."""
         for suspect, series in [*self.suspects.items()] if versions else ():
             if versions[series].also_causes(suspect, run):
                 return Cause((suspect,))
@@ -342,6 +373,8 @@ class Tracer:
         self.left_out |= found
         self.suspects.clear()  # what remains has another cause
         jobs = dict(islice(_select_simulated_failures(failed), JOBS_MAX))
+        if not jobs:
+            return []
         self.search.tell(f"running {len(jobs)} jobs again without {', '.join(c.id for c in self.left_out)}")
         remaining: list[Finding] = []
         with self._copy() as copies:
@@ -351,13 +384,13 @@ class Tracer:
                 self.search.workers,
                 runs=str(runs),
                 attempts_max=1,
-                variables=versions.variables,
+                variables=versions.checkout.variables,
                 go_on=self.search.go_on,
                 is_late=lambda: not self.search.go_on(),
             )
-            without = versions.check_out(versions.latest, [commit.id for commit in self.left_out])
+            without = versions.checkout.at(versions.latest, [commit.id for commit in self.left_out])
             # The changes of one commit may conflict with those of another.
-            with suppress(subprocess.CalledProcessError, ClusterLost), without, closing(running):
+            with suppress(*UNUSABLE, ClusterLost), without, closing(running):
                 for done in running:
                     finding, result = jobs[done.job], done.result
                     if result.verdict is Valid.VALID:
@@ -402,15 +435,25 @@ def _is_inherited(versions: Sequence[Versions], run: Path, since: str, without: 
 
 @contextmanager
 def _versions(search: Search) -> Generator[Sequence[Versions]]:
-    """Yields a list with two series of earlier versions. The first series replaces only the store, and the second the
-    entire code. Outside of a git repository, the list is empty.
-    """
-    with scratch.folder("store") as store, scratch.folder("code") as code:
+    """Yields the earlier versions of each repository. The list is empty if git cannot copy them."""
+    with ExitStack() as stack:
         try:
-            versions = [Versions(store, search, whole=False), Versions(code, search, whole=True)]
+            copies = [
+                Checkout(each, stack.enter_context(scratch.folder("code"))) for each in search.repositories
+            ]
+            versions = [Versions(copy, search) for copy in copies]
         except (OSError, subprocess.CalledProcessError):
             versions = []
-        yield versions
+        try:
+            yield versions
+        finally:
+            # Build the user's checkout again, because an earlier commit may have replaced an image of the same name.
+            for each in versions:
+                try:
+                    if each.checkout.has_built:
+                        each.checkout.repository.run_build()
+                except BuildFailed as problem:
+                    screen.note(f"after the search for commits, {problem}")
 
 
 def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
@@ -424,16 +467,18 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
             continue
         job = folder / run_name(finding.run)
         run = showing(job).get(finding.fingerprint)
+        on_nodes = (job / run_files.SCHEDULE).is_file() and not _is_simulated(job)
+        # On real nodes, a failure may appear too rarely to be shrunk. So only its configuration tells it from others.
+        alike = (finding.fingerprint, str(finding.configuration))
         if run is not None and (run / run_files.SCHEDULE).is_file():
             try:
                 schedule = schedules.load_schedule(run / run_files.SCHEDULE)
             except Malformed:
                 continue  # a damaged file must not prevent the summary of the night
-            kinds = sorted(small_runs.kinds(schedule))
-            similar[run.name, *kinds].append((len(schedule.events), run, finding))
-        elif (job / run_files.SCHEDULE).is_file() and not _is_simulated(job):
-            # On real nodes, a failure may appear too rarely to be shrunk. In this case, use the complete run.
-            similar[(finding.fingerprint,)].append((sys.maxsize, job, finding))
+            kinds = (run.name, *sorted(small_runs.kinds(schedule)))
+            similar[alike if on_nodes else kinds].append((len(schedule.events), run, finding))
+        elif on_nodes:
+            similar[alike].append((sys.maxsize, job, finding))
     shapes = [
         Shape(run, events, [finding for _, _, finding in members])
         for members in similar.values()

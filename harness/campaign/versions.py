@@ -12,8 +12,7 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from types import MappingProxyType
@@ -21,7 +20,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import small_runs
 from sunder.harness.campaign.outcomes.database import Commit
+from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository
 from sunder.harness.campaign.scheduler import RunJobs
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import UsageError
@@ -29,7 +31,6 @@ from sunder.harness.common.processes import child_environment
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Attempts
-from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import run_folder
@@ -48,7 +49,7 @@ ATTEMPTS_MAX = 100
 """The number of attempts for failures that appear rarely."""
 
 ATTEMPTS_ON_NODES = 5
-"""The number of attempts for runs on real nodes, which take longer."""
+"""The number of attempts on real nodes to compare releases, or to confirm a fix."""
 
 STEPS = (*range(1, 9), *(2**n for n in range(4, 20)))
 """How many commits to go back for each attempt to find a version without the bug. Begins with small steps, to find the
@@ -56,15 +57,6 @@ latest commit that introduced the bug, even if an earlier one also introduced it
 
 CAUSES_MAX = 3
 """The maximum number of commits to find if several commits cause the same failure independently of each other."""
-
-
-CHECKS = "checkers"
-"""The folder of the checkers. A commit that changes only this folder made the failure visible, but did not cause it."""
-
-OF_CHECKOUT = frozenset(
-    {"GIT_COMMON_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_WORK_TREE"}
-)
-"""The environment variables that tell git which checkout to use."""
 
 
 class Cause(msgspec.Struct, frozen=True):
@@ -94,6 +86,8 @@ class Search(NamedTuple):
 
     tell: Callable[[str], None] = lambda text: None
     """Receives the progress."""
+    repositories: Sequence[Repository] = ()
+    """The repositories with the tested code. They are searched in this order."""
     releases: Releases | None = None
     """The versions of the tested database."""
     revision: str | None = None
@@ -105,6 +99,8 @@ class Search(NamedTuple):
     and the value as text."""
     workers: int = 1
     """The number of searches that run at once."""
+    clusters: int = 1
+    """The number of attempts in containers that run at once."""
     run_jobs: RunJobs | None = None
     """Runs failed jobs again. If this is None, the search does not look for bugs that are hidden by other bugs."""
     branches: int = 0
@@ -116,44 +112,19 @@ class Search(NamedTuple):
 
 
 class Versions:
-    """The commits of this checkout, in a temporary copy. The checkout itself never changes."""
+    """Searches the commits of a repository for the causes of failures in the simulator."""
 
-    def __init__(self, copy: Path, search: Search, *, whole: bool) -> None:
-        """Creates the copy in an empty directory. Raises CalledProcessError if this code is not in a git repository.
+    steps: Sequence[int] = STEPS
 
-        If `whole`, runs are repeated with the entire code of a commit. Otherwise, only the tested store comes from that
-        commit, so changes in the simulator have no influence.
-        """
-        self.copy = copy
+    def __init__(self, checkout: Checkout, search: Search) -> None:
+        """Raises CalledProcessError if the repository lacks the commit that the night tested."""
+        self.checkout = checkout
         self.search = search
         self.go_on = search.go_on
-        self.git("clone", "--quiet", "--shared", "--sparse", str(top()), ".")
-        if whole:
-            self.git("sparse-checkout", "disable")
-        else:
-            self.git("sparse-checkout", "set", *apply.PACKAGES)
-            variant = apply.Variant(mutant="", digest="", directory=str(copy))
-            (copy / apply.MANIFEST).write_bytes(msgspec.json.encode(variant))
-        self.variables = {"PYTHONPATH" if whole else apply.VARIABLE: str(copy)}
-        # Leave out tests and texts, because they cannot cause a failure, and often conflict when a commit is taken out.
-        self.paths = [".", ":!tests", ":!*.md"] if whole else [*apply.PACKAGES]
+        self.git = checkout.git
+        self.paths = checkout.paths
         self.latest = self.git("rev-parse", (search.revision or "HEAD").removesuffix("-dirty"))
         self._known: dict[tuple[Path, str, tuple[str, ...], int], Rate | None] = {}
-
-    def git(self, *words: str, check: bool = True, text: str = "") -> str:
-        """Runs git in the copy, and returns its output. `text` is its input."""
-        # Git hooks set these variables. With them, git would use the user's checkout instead of the copy.
-        environment = {name: value for name, value in os.environ.items() if name not in OF_CHECKOUT}
-        done = subprocess.run(
-            ["git", *words],
-            cwd=self.copy,
-            env=environment,
-            check=check,
-            capture_output=True,
-            input=text.encode(errors="surrogateescape"),
-        )
-        # A change can contain any bytes, so don't let Python convert the ends of lines or refuse other encodings.
-        return done.stdout.decode(errors="surrogateescape").strip("\n")
 
     def rate(self, run: Path, commit: str, without: Sequence[str] = (), times: int = ATTEMPTS) -> Rate | None:
         """Returns how often a run fails in the same way on this commit, after taking out the commits in `without`.
@@ -164,40 +135,24 @@ class Versions:
         key = (run, commit, tuple(without), times)
         if key not in self._known and self.go_on():
             replay = self.search.replay or repeats
+            self._tell(commit, without, f"{times} seeds")
             try:
-                with self.check_out(commit, without):
-                    self._known[key] = replay(run, self.variables, times, self.search.own, self.go_on)
-            except subprocess.CalledProcessError:
+                with self.checkout.at(commit, without):
+                    self._known[key] = replay(
+                        run, self.checkout.variables, times, self.search.own, self.go_on
+                    )
+            except UNUSABLE:
                 self._known[key] = None
         return self._known.get(key)
 
-    @contextmanager
-    def check_out(self, commit: str, without: Sequence[str]) -> Generator[None]:
-        """Checks out a commit in the copy, and takes out the changes of the commits in `without`. Inside the `with`
-        block, child processes use this code if their environment contains `variables`.
+    def shows(self, run: Path, commit: str, without: Sequence[str], times: int) -> bool | None:
+        """Returns whether one of `times` attempts shows the failure. Otherwise like `rate`."""
+        rate = self.rate(run, commit, without, times)
+        return None if rate is None else rate.matched > 0
 
-        Raises CalledProcessError if the changes to take out conflict with later ones, or if the commit is missing, for
-        example because the clone is shallow.
-        """
-        try:
-            self.git("checkout", "--quiet", "--force", "--detach", f"{commit}^0")
-            for other in without:
-                self._take_out(other)
-            yield
-        finally:
-            self.git("reset", "--quiet", "--hard")
-
-    def _take_out(self, commit: str) -> None:
-        """Reverts the changes of a commit in the copy. Raises CalledProcessError if they conflict with later changes."""
-        commit = self.git("rev-parse", "--verify", "--end-of-options", f"{commit}^0")
-        if self.git("merge-base", "HEAD", commit) != commit or self._is_reverted(commit):
-            return  # this version does not contain the change
-        # Unlike `diff`, `diff-tree` ignores the user's settings, such as colours and external tools.
-        change = self.git(
-            "diff-tree", "-p", "--binary", "--full-index", commit, f"{commit}~1", "--", *self.paths
-        )
-        # Git expects an empty line after the change of a binary file.
-        self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
+    def _tell(self, commit: str, without: Sequence[str], doing: str) -> None:
+        taken_out = f" without {', '.join(each[:8] for each in without)}" if without else ""
+        self.search.tell(f"trying commit {commit[:8]}{taken_out}: {doing}")
 
     def _now(self, run: Path, without: Sequence[str] = ()) -> tuple[Rate | None, int]:
         """Returns how often a run fails on the latest commit, and how many attempts other commits need for a comparison."""
@@ -241,9 +196,17 @@ class Versions:
         now, times = self._now(run)
         if now is None or not Rate(0, times).is_lower_than(now):
             return UNKNOWN  # an uncommitted change caused the failure, or the failure is too rare
-        found = self._search(run, times)
-        # A few attempts can mislead the search. If it finds no commit, search again with more attempts.
-        return found if found.commits or times >= ATTEMPTS else self._search(run, ATTEMPTS)
+        found = UNKNOWN
+        for attempts in self._attempts_of_searches(now, times):
+            if (found := self._search(run, attempts)).commits:
+                break
+        return found
+
+    def _attempts_of_searches(self, now: Rate, times: int) -> Sequence[int]:
+        """Returns the number of attempts on each commit, for each search. A few attempts can mislead a search, so one
+        that finds no commit is followed by another with more attempts. The arguments are the result of `_now`.
+        """
+        return (times,) if times >= ATTEMPTS else (times, ATTEMPTS)
 
     def _search(self, run: Path, times: int) -> Cause:
         """Searches for the commits that cause the failure of a run, with this number of attempts on each commit. Uses
@@ -269,27 +232,11 @@ class Versions:
             if is_cause(bad, removed[1:]):
                 # Of several commits, keep only those that cause the failure even if all the others are taken out.
                 proved = [c for c in removed if is_cause(c, [other for other in removed if other != c])]
-                guilty = [c for c in proved if not self._changes_only_checks(c)]
-                return Cause(tuple(map(self.describe, guilty)), between="" if guilty else between)
+                guilty = [c for c in proved if not self.checkout.changes_only_checks(c)]
+                return Cause(tuple(map(self.checkout.describe, guilty)), between="" if guilty else between)
         # If the search had to end early, don't return the range, because the bug may have been fixed and introduced
         # again since then.
         return Cause(between=between) if self.go_on() else UNKNOWN
-
-    def _changes_only_checks(self, commit: str) -> bool:
-        return not self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, f":!{CHECKS}")
-
-    def _is_reverted(self, commit: str) -> bool:
-        """Returns whether a later commit reverted this one. Searches only up to the commit that is checked out."""
-        undone = self._ids_of_changes("diff-tree", "-p", commit, f"{commit}~1", "--", *self.paths)
-        later = self._ids_of_changes("log", "-p", "--no-merges", f"{commit}..HEAD", "--", *self.paths)
-        return not undone.isdisjoint(later)
-
-    def _ids_of_changes(self, *words: str) -> set[str]:
-        """Runs a git command that prints changes, and returns their patch ids, which do not depend on line numbers."""
-        return {
-            line.split()[0]
-            for line in self.git("patch-id", "--stable", text=f"{self.git(*words)}\n").splitlines()
-        }
 
     def _find_introducing_commit(
         self, run: Path, without: Sequence[str], times: int
@@ -301,13 +248,12 @@ class Versions:
         """
 
         def passes(commit: str) -> bool:
-            rate = self.rate(run, commit, without, times)
-            return rate is not None and not rate.matched
+            return self.shows(run, commit, without, times) is False
 
         if passes(self.latest):
             return None  # the failure is too rare to find another cause
         history = self._commits(self.latest, "--first-parent", "--", *self.paths)
-        earlier = [history[step] for step in STEPS if step < len(history)]
+        earlier = [history[step] for step in self.steps if step < len(history)]
         good = next((commit for commit in [*earlier, *history[-1:]] if passes(commit)), None)
         bad = None
         while good is not None and (bad := self._first_bad(run, good, without, times)) is not None:
@@ -337,21 +283,13 @@ class Versions:
             and (commit := self.git("rev-parse", "HEAD")) not in tried
         ):
             tried.add(commit)
-            rate = self.rate(run, commit, without, times)
-            word = "skip" if rate is None else "bad" if rate.matched else "good"
+            word = {None: "skip", True: "bad", False: "good"}[self.shows(run, commit, without, times)]
             # Ignore the exit status, because `git bisect skip` fails if only skipped commits are left.
             said = self.git("bisect", word, check=False)
         # In a shallow clone, the first commits have no parent. So the failure may be older than them.
         has_parent = self.git("rev-parse", "--quiet", "--verify", "refs/bisect/bad~1", check=False)
         found = has_parent and "is the first bad commit" in said
         return self.git("rev-parse", "refs/bisect/bad") if found else None
-
-    def describe(self, commit: str) -> Commit:
-        """Returns the author, date and subject of a commit."""
-        # Put the date last. If a commit has no subject, an empty last line would be lost.
-        about = self.git("log", "-1", "--no-show-signature", "--format=%h%n%an%n%s%n%as", commit)
-        number, author, subject, date = about.encode(errors="replace").decode().split("\n")
-        return Commit(id=number, author=author, date=date, subject=subject)
 
 
 class Releases(msgspec.Struct, frozen=True):
@@ -390,31 +328,12 @@ def parse_releases(text: str) -> Releases:
     return Releases(variable, found)
 
 
-def find_branch_point(revision: str) -> str:
-    """Returns the last common commit of the checkout and another branch or commit.
-
-    Raises UsageError if sunder's checkout does not have it, for example because the clone is shallow.
-    """
-
-    def git(*words: str) -> str:
-        return subprocess.run(
-            ["git", *words], cwd=top(), capture_output=True, text=True, check=False
-        ).stdout.strip()
-
-    commit = git("rev-parse", "--quiet", "--verify", "--end-of-options", f"{revision}^{{commit}}")
-    found = commit and git("merge-base", commit, "HEAD")
-    if not found:
-        missing = "no common commit with it" if commit else "no such commit"
-        raise UsageError(
-            f"--since {revision}: {top()} has {missing}: fetch it first, for example with `git fetch --unshallow`"
-        )
-    return found
-
-
 class _Printed(msgspec.Struct):
     """The part of `sunder replay --json` that a search needs."""
 
+    verdict: Valid
     attempts: Attempts
+    fingerprints: tuple[str, ...] = ()
 
 
 def repeats(
@@ -435,20 +354,50 @@ def repeats(
     """
     if not go_on():
         return None
-    environment = child_environment(
-        {**os.environ, "PYTHONPATH": os.environ.get("PYTHONPATH") or str(top()), **variables}
-    )
-    settings = run_folder.read_run(run).settings
-    if not (world := find_world(settings.world)).simulated:
+    if not (world := find_world(run_folder.read_run(run).settings.world)).simulated:
         times = 2 if world.deterministic else ATTEMPTS_ON_NODES
-    chosen = {key: text for key, text in settings.withheld if (key, text) in own}
-    options = ["--json", "--times", str(times), *plugins.words(), *configuration.own_flags(chosen)]
+    printed = _replay(run, variables, times, own, go_on)
+    if printed is None or printed.attempts.matched is None:
+        return None
+    return Rate(printed.attempts.matched, printed.attempts.times)
+
+
+def attempt(run: Path, checkout: Checkout, search: Search) -> tuple[str, ...] | None:
+    """Replays a run once with the code in `checkout`, and returns the fingerprints of its failures.
+
+    Returns None if the attempt says nothing about the code: it could not run, or tested too little. A shrunk run
+    always tests little, so it needs only to run.
+    """
+    printed = _replay(run, checkout.variables, 1, search.own, search.go_on, checkout.locate)
+    if printed is None or printed.verdict is Valid.HARNESS_ERROR:
+        return None
+    return None if printed.verdict is Valid.UNKNOWN and not small_runs.is_small(run) else printed.fingerprints
+
+
+def _replay(
+    run: Path,
+    variables: Mapping[str, str],
+    times: int,
+    own: Collection[tuple[str, str]],
+    go_on: Callable[[], bool],
+    locate: Callable[[str], str] = lambda word: word,
+) -> _Printed | None:
+    """Calls `sunder replay`. `locate` translates the user's paths, and the current directory."""
+    path = os.environ.get("PYTHONPATH") or str(top())
+    # The command line names the plugins, perhaps at another path.
+    environment = child_environment({**os.environ, "PYTHONPATH": path, plugins.VARIABLE: "", **variables})
+    settings = run_folder.read_run(run).settings
+    chosen = {key: locate(text) for key, text in settings.withheld if (key, text) in own}
+    loading = map(locate, plugins.words())
+    options = ["--json", "--times", str(times), *loading, *configuration.own_flags(chosen)]
     command = [sys.executable, "-P", "-m", "sunder", "replay", str(run.absolute()), *options]
     end = time.monotonic() + times * (settings.time_seconds + settings.recovery_time_seconds) + START_SECONDS
+    if not os.path.isdir(directory := locate(".")):
+        return None  # the commit is older than the current directory
     with (
         scratch.folder("replays") as runs,
         subprocess.Popen(
-            [*command, "--runs", str(runs)], env=environment, stdout=PIPE, stderr=DEVNULL
+            [*command, "--runs", str(runs)], cwd=directory, env=environment, stdout=PIPE, stderr=DEVNULL
         ) as replay,
     ):
         while True:
@@ -460,7 +409,6 @@ def repeats(
                     replay.terminate()  # SIGTERM lets replays on real nodes repair what they broke
                     return None
     try:
-        attempts = msgspec.json.decode(printed.splitlines()[-1], type=_Printed).attempts
+        return msgspec.json.decode(printed.splitlines()[-1], type=_Printed)
     except (IndexError, msgspec.MsgspecError):  # for example, the code of this commit cannot be imported
         return None
-    return None if attempts.matched is None else Rate(attempts.matched, attempts.times)

@@ -48,6 +48,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     `reseeding.RareMoments`).
 
     If `failure` is the run folder of an earlier job, the worker shrinks this failure instead of running a job.
+    `shrink_seconds` shortens the time limit for that.
     """
 
     settings: Settings
@@ -55,6 +56,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     twice: bool | None = None
     branches: int = 0
     failure: str | None = None
+    shrink_seconds: float | None = None
 
 
 def work(
@@ -155,7 +157,7 @@ def answering(execute_name: str) -> Callable[[Request], FinishedJob]:
         (gc.disable if find_world(request.settings.world).simulated else gc.enable)()
         if request.failure is not None:
             try:
-                shrinker.shrink(Path(request.failure), request.settings)
+                shrinker.shrink(Path(request.failure), request.settings, request.shrink_seconds)
             except Exception as problem:
                 return fail_job(request.settings, str(problem), error=traceback.format_exc())
             return FinishedJob(Job(request.settings), Result(verdict=Valid.UNKNOWN, message=""))

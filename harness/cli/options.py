@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
@@ -63,16 +63,16 @@ def _split(context: click.Context, parameter: click.Parameter, names: str | None
     return tuple(name for name in (names or "").split(",") if name) or None
 
 
-with_plugins = option(
-    "--plugin plugins",
+plugin_option = partial(
+    option,
+    "--plugin plugin_names",
     "load workloads, nemeses, checkers or systems from this Python file or module; may be repeated",
     "FILE",
     type=str,
     multiple=True,
-    is_eager=True,
-    expose_value=False,
-    callback=_load_plugins,
 )
+
+with_plugins = plugin_option(is_eager=True, expose_value=False, callback=_load_plugins)
 """Loads plugins before the other options are read, because the values of these options can be names from plugins."""
 
 with_checkers = option(

@@ -30,7 +30,7 @@ from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.client import Client
+from sunder.harness.core.client import Client, describe
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import own_classes
@@ -265,6 +265,12 @@ def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
         frames = traceback.extract_tb(problem.__traceback__)
         own = [f" (line {frame.lineno})" for frame in frames if frame.filename.endswith(name)]
         where = own[-1] if own else ""
+        if (
+            isinstance(problem, ModuleNotFoundError)
+            and problem.name
+            and not f"{name}.".startswith(f"{problem.name}.")
+        ):
+            raise UsageError(f"cannot load the plugin {name}{where}: {describe(problem)}") from problem
         raise UsageError(
             f"cannot load the plugin {name}: {type(problem).__name__}: {problem}{where}"
         ) from problem

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import sys
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from itertools import count
@@ -245,5 +246,7 @@ def describe(problem: BaseException) -> str:
     >>> describe(KeyError("k1")), describe(ValueError())
     ("KeyError: 'k1'", 'ValueError')
     """
+    if isinstance(problem, ModuleNotFoundError) and problem.name:
+        return f"No module named {problem.name!r}: install its package with `{sys.executable} -m pip install PACKAGE`"
     text = " ".join(str(problem).split())[:200]
     return f"{type(problem).__name__}: {text}" if text else type(problem).__name__

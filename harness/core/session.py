@@ -134,6 +134,7 @@ class Session:
             "software": dict(self.cluster.software),
             "began_ns": summary.began_ns,
             "addresses": summary.addresses,
+            "run_id": summary.run_id,
         }
         return Recorded(
             journal=self.journal.bytes(),

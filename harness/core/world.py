@@ -385,6 +385,8 @@ class Summary(NamedTuple):
     """The rare situations that the world can recognize, and whether each occurred."""
     errors: Sequence[str] = ()
     """The world's own errors."""
+    run_id: str = ""
+    """The id with which `sunder reap` removes the nodes, if they still run."""
 
 
 BY_THE_DATABASE = Support("membership", "administrative requests to the database")

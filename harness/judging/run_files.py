@@ -11,6 +11,7 @@ REPORT = "report.html"
 FAULTS = "faults.yaml"
 """The file with a copy of the user's fault schedule. The command that repeats the run reads this copy."""
 
+COLLECTED = "collected"
 NODES = "nodes"
 CLIENT = "client"
 """The folder with copies of the user's client, its plugins, its compose file and its small files for the nodes.

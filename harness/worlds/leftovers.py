@@ -5,20 +5,23 @@ from pathlib import Path
 from sunder.harness.common import processes, scratch, screen
 
 
-def reap_here(dry_run: bool) -> tuple[list[str], list[str]]:
-    """Cleans up after killed runs on this machine. Returns descriptions of everything removed, and of all problems."""
+def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
+    """Cleans up after killed runs on this machine. Returns descriptions of everything removed, and of all problems.
+
+    With the id of a `run`, removes only what this run has left in the Docker engine.
+    """
     from sunder.harness.worlds.containers.engine import NoEngine, open_engine
     from sunder.harness.worlds.containers.reap import Reaped
     from sunder.harness.worlds.containers.reap import reap_containers as remove
 
     problems: list[str] = []
     # End the processes first, because they remove their own files as they end.
-    ended = processes.orphans() if dry_run else processes.end_orphans()
-    folders = scratch.orphans() if dry_run else scratch.remove_orphans()
+    ended = [] if run else processes.orphans() if dry_run else processes.end_orphans()
+    folders = [] if run else scratch.orphans() if dry_run else scratch.remove_orphans()
     reaped = Reaped()
     try:
         with open_engine() as client:
-            reaped = remove(client, dry_run=dry_run)
+            reaped = remove(client, dry_run=dry_run, run=run)
     except NoEngine as problem:
         problems.append(f"could not look for containers and networks: {problem}")
     if reaped.living:
@@ -28,7 +31,7 @@ def reap_here(dry_run: bool) -> tuple[list[str], list[str]]:
     if reaped.left:
         left = ", ".join(reaped.left)
         problems.append(f"Docker could not remove {left}: try again, or restart Docker first")
-    if not dry_run and (stuck := [*map(str, processes.orphans()), *map(str, scratch.orphans())]):
+    if not (dry_run or run) and (stuck := [*map(str, processes.orphans()), *map(str, scratch.orphans())]):
         problems.append(f"could not remove {', '.join(stuck)}: try again as their owner, or as root")
     found = [
         *(("process", str(pid)) for pid in ended),

@@ -16,12 +16,14 @@ import pytest
 from commands import printed, refused
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import conclusion, grouping, notes, small_runs, versions
+from sunder.harness.campaign import grouping, notes, small_runs, versions
+from sunder.harness.campaign import repository as repositories
 from sunder.harness.campaign.campaign import DATABASE
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes import exports, junit, message, summary
 from sunder.harness.campaign.outcomes.database import Bug, Commit, Night, Outcomes
 from sunder.harness.campaign.queue import Queue
+from sunder.harness.campaign.repository import Checkout, own_repositories
 from sunder.harness.campaign.versions import Cause, Releases, Search, Versions
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
@@ -81,7 +83,7 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
         shown = 20 * any(tree.glob(f"{run.name}*"))
         return None if (tree / "broken").exists() else Rate(shown, 20)
 
-    monkeypatch.setattr(versions, "top", lambda: made.folder)
+    monkeypatch.setattr(repositories, "top", lambda: made.folder)
     monkeypatch.setattr(versions, "repeats", repeats)
     monkeypatch.setattr(grouping, "repeats", repeats)
     return made
@@ -90,7 +92,7 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
 def cause(tmp_path: Path, name: str) -> Cause:
     copy = tmp_path / f"copy-{name}-{len(list(tmp_path.iterdir()))}"
     copy.mkdir()
-    return Versions(copy, Search(), whole=True).cause(Path(name))
+    return Versions(Checkout(own_repositories()[-1], copy), Search()).cause(Path(name))
 
 
 def culprit(tmp_path: Path, name: str) -> str | None:
@@ -197,7 +199,7 @@ def test_the_search_ends_with_the_budget(
 
     monkeypatch.setattr(versions, "repeats", repeats)
     (copy := tmp_path / "copy").mkdir()
-    search = Versions(copy, Search(go_on=lambda: len(tried) < 2), whole=True)
+    search = Versions(Checkout(own_repositories()[-1], copy), Search(go_on=lambda: len(tried) < 2))
     assert search.cause(Path("lost")) == versions.UNKNOWN
     assert len(tried) == 2
 
@@ -355,7 +357,7 @@ class Nights:
                 path=str(folder) if fingerprints else None,
             )
             self.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
-        grouping.group(self.outcomes, night, self.folder, Search(**search))
+        grouping.group(self.outcomes, night, self.folder, Search(repositories=own_repositories(), **search))
         grouping.group_alike(self.outcomes, night)  # as the command does before each summary
         return self.summary(night)
 
@@ -594,18 +596,15 @@ def test_a_branch_fails_only_for_the_bugs_that_it_brought(repository: Repository
     assert found.exit_code == 1
 
 
-def test_a_branch_is_compared_with_the_commit_where_it_began(
-    repository: Repository, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(conclusion, "top", lambda: repository.folder)
+def test_a_branch_is_compared_with_the_commit_where_it_began(repository: Repository) -> None:
     begun = repository.git("rev-parse", "HEAD")
     repository.git("branch", "feature")
     repository.commit("Something else", add="other")
-    assert versions.find_branch_point("feature") == begun
+    assert own_repositories()[0].find_branch_point("feature") == begun
     repository.git("checkout", "--quiet", "--orphan", "shallow")
     repository.commit("Without history")
     with pytest.raises(UsageError, match="no common commit"):
-        versions.find_branch_point("main")
+        own_repositories()[0].find_branch_point("main")
 
 
 def test_a_branch_answers_for_the_failures_of_its_checkers(
@@ -757,7 +756,7 @@ def test_a_damaged_small_run_does_not_cost_the_summary(
     (folder / file).write_text("{}")
     answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=(LOST,), path="cart/1")
     nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-    grouping.group(nights.outcomes, night, nights.folder)
+    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
     assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
 
 
@@ -789,7 +788,7 @@ def test_a_failure_that_was_not_shrunk_can_name_its_bug(repository: Repository, 
         path="cart/1",
     )
     nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": 1})), answer))
-    grouping.group(nights.outcomes, night, nights.folder)
+    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
     [entry] = nights.summary(night).entries
     assert message.title(entry.bug) == "Lost write"
 
@@ -803,7 +802,7 @@ def test_failures_that_were_not_shrunk_join_the_usual_bug(repository: Repository
     ):
         answer = Result(verdict=Valid.INVALID, message="lost", fingerprints=fingerprints, path=folder)
         nights.outcomes.record(night, FinishedJob(Job(resolve({"seed": seed})), answer))
-    grouping.group(nights.outcomes, night, nights.folder)
+    grouping.group(nights.outcomes, night, nights.folder, Search(repositories=own_repositories()))
     assert named(nights.summary(night)) == {guilty: (2, True), "staleness/old/redis": (1, True)}
 
 

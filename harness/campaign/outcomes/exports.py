@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import re
-import subprocess
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from functools import cache
 from typing import Any
 
 import msgspec
@@ -15,7 +12,6 @@ from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.outcomes import message
 from sunder.harness.campaign.outcomes.summary import Entry, Summary
 from sunder.harness.judging import run_files
-from sunder.harness.planted_bugs.apply import top
 from sunder.harness.results.wording import cut
 
 JSON = "night.json"
@@ -69,9 +65,7 @@ def _bug(entry: Entry, address: str, known: Collection[str]) -> dict[str, Any]:
         "accepted": entry.accepted,
         "owner": entry.note.owner or None,
         "since": entry.since.started,
-        "commit": {**msgspec.structs.asdict(bug.commit), "url": commit_page(bug.commit.id)}
-        if bug.commit
-        else None,
+        "commit": {**msgspec.structs.asdict(bug.commit), "url": entry.commit_page} if bug.commit else None,
         "between": bug.between or None,
         "jobs": entry.jobs,
         "configurations": entry.shown,
@@ -126,32 +120,3 @@ def metrics(s: Summary) -> str:
 def _quote_label(text: str) -> str:
     """Quotes the value of a label. Plugins may use any name for a system or fault."""
     return msgspec.json.encode(text).decode()
-
-
-def commit_page(commit: str) -> str | None:
-    """Returns the address of a commit on the forge from which this checkout was cloned. Returns None if there is none."""
-    found = re.fullmatch(r"[0-9a-f]{7,40}", commit) and _forge()
-    return f"{found}/commit/{commit}" if found else None
-
-
-@cache
-def _forge() -> str:
-    """Returns the address of the repository's page, or "" if the repository has none."""
-    done = subprocess.run(
-        ["git", "remote", "get-url", "origin"], cwd=top(), capture_output=True, text=True, check=False
-    )
-    return forge_of(done.stdout.strip())
-
-
-def forge_of(remote: str) -> str:
-    """Converts the address of a git remote to the address of its web page. Leaves out names and passwords.
-
-    >>> forge_of("git@github.com:org/db.git"), forge_of("https://bot:secret@git.example.org/org/db")
-    ('https://github.com/org/db', 'https://git.example.org/org/db')
-    >>> forge_of("/srv/db.git")
-    ''
-    """
-    found = re.fullmatch(
-        r"(?:(?:https?|ssh)://)?(?:[^@/]*@)?([\w.-]+\.\w+)(?::\d+/|[:/])([\w./~-]+?)(?:\.git)?/?", remote
-    )
-    return f"https://{found[1]}/{found[2]}" if found else ""

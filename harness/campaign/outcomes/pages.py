@@ -50,7 +50,13 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
         f"{s.name}, night {s.night.id}",
         el("h1", message.state(s)),
         el("p", format_message(message.rest(s))),
-        facts({"Started": s.night.started, "Ended": nights[-1].finished, "Revision": s.night.revision}),
+        facts(
+            {
+                "Started": s.night.started,
+                "Ended": None if progress else nights[-1].finished,
+                "Revision": s.night.revision,
+            }
+        ),
         el("p", "Running. ", progress, class_="note") if progress else None,
         *(_bug(entry, folder) for entry in s.entries),
         _render_coverage(s),
@@ -87,7 +93,7 @@ def _bug(entry: Entry, folder: Path) -> Markup:
         el("p", format_message(f"{said[:1].upper()}{said[1:]}.")),
         facts(
             {
-                "Introduced by": _render_commit(bug),
+                "Introduced by": _render_commit(bug, entry.commit_page),
                 "First seen": f"night {entry.since.id}, {entry.since.started[:10]}",
                 "Smallest run": bug.events,
                 "Shows in": _to_jobs(f"{entry.jobs:,} of {count(entry.ran, 'job')}", f'bug:"{bug.id}"'),
@@ -122,11 +128,10 @@ def _configurations(entry: Entry) -> Markup:
     )
 
 
-def _render_commit(bug: Bug) -> Markup | str:
+def _render_commit(bug: Bug, page: str | None) -> Markup | str:
     """Names the commit, and links to its page on the forge."""
     if bug.commit is None:
         return bug.between and f"a commit in {bug.between}"
-    page = exports.commit_page(bug.commit.id)
     return el("a", str(bug.commit), href=page) if page else str(bug.commit)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from datetime import date
@@ -56,6 +57,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     note: Note = Note()
     command: str
     """The command that repeats the bug."""
+    commit_page: str | None = None
+    """The address of the guilty commit on the web, if it has one."""
 
     @property
     def jobs(self) -> int:
@@ -210,10 +213,12 @@ def summarise(
     notes: Mapping[str, Note] = MappingProxyType({}),
     left: int = 0,
     planned: Iterable[Job] = (),
+    forge: str = "",
 ) -> Summary:
     """Summarises a night. `folder` is the campaign's folder.
 
     `left` is the number of jobs without a result. `planned` has one job of each configuration that the night should test.
+    `forge` is the address of the web page of the tested repository.
     """
     planned = [*planned]
     settings = {job.digest: job.settings for job in planned}
@@ -242,6 +247,9 @@ def summarise(
             new=since.id == night.id,
             accepted=note.accepts(day, options_of(shown)) or bug.inherited,
             note=note,
+            commit_page=f"{forge}/commit/{bug.commit.id}"
+            if forge and bug.commit and re.fullmatch(r"[0-9a-f]{7,40}", bug.commit.id)
+            else None,
             command=command + (loading(plugins_of(folder / run)) if run else ""),
         )
 

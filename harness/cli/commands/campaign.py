@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import time
 from collections import Counter
-from contextlib import closing
-from datetime import UTC, datetime
+from collections.abc import Mapping, Sequence
+from contextlib import closing, nullcontext
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -18,15 +20,18 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
 from sunder.harness.campaign import conclusion, config, unaimed
 from sunder.harness.campaign import dask as clusters
-from sunder.harness.campaign.outcomes import exports, message, pages, summary, webhook
-from sunder.harness.campaign.versions import Releases, find_branch_point, parse_releases
-from sunder.harness.cli.options import FILE, option, with_plugins, with_workers
+from sunder.harness.campaign.outcomes import exports, message, summary, webhook
+from sunder.harness.campaign.repository import BuildFailed, Repository, find_repository
+from sunder.harness.campaign.versions import Releases, parse_releases
+from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import with_user_settings
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import BY_KEY
+from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs.apply import freeze_code
+from sunder.harness.results.environment import revision
 from sunder.harness.results.report import lists
 from sunder.harness.results.wording import count
 
@@ -44,7 +49,7 @@ every PAGE_SECONDS."""
     "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
 )
 @option("--client", "the same for your own database: its client, as a Python file or a program", "FILE")
-@with_plugins
+@plugin_option()
 @option("--budget", "end after this time, such as 6h", "DURATION")
 @with_workers
 @option(
@@ -74,6 +79,7 @@ def campaign(
     file: Path | None,
     system: str | None,
     client: Path | None,
+    plugin_names: tuple[str, ...],
     budget: str | None,
     workers: int | None,
     cluster: str | None,
@@ -102,27 +108,40 @@ def campaign(
         raise UsageError(
             "--workers is for this machine, but the jobs run on --cluster: leave one of them out"
         )
-    base = find_branch_point(since) if since else ""
     releases = parse_releases(versions) if versions is not None else None
     if releases is not None:
         os.environ[releases.variable] = releases.names[-1]  # nights test the last version
     address = webhook_url if webhook_url is not None else os.environ.get(webhook.VARIABLE)
+    began = time.monotonic()
+    repository = None if file is None else find_own_repository(file, plugin_names, own)
+    if file is not None and repository is not None:
+        if cluster or versions:
+            raise UsageError(
+                f"{file} has a build command, so it tests the commits of this checkout on this machine: "
+                f"leave out {'--cluster' if cluster else '--versions'}"
+            )
+        if not dry_run:
+            build(file, repository, budget, own.get("runs"))
+    build_seconds = time.monotonic() - began
+    for name in plugin_names:  # only now, because a client may be a program that the build makes
+        plugins.load(name)
     if file is not None:
         plan = config.read(file, webhook=address, **own)
     else:
         plan = unaimed.make_plan(system or plugins.system_in(str(client)), budget, webhook=address, **own)
+    tests = [*plugins.files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
         plan,
         budget_seconds=config.budget_of(budget) if budget is not None else plan.budget_seconds,
         workers=None if cluster else workers or plan.workers,
+        repository=repository and repository.with_checks(tests),
+        build_seconds=build_seconds,
     )
+    base = find_branch_point(plan, since) if since else ""
     for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
         screen.note(f"skipping {name}: {reason}")
     if dry_run:
-        jobs = plan.jobs(int(time.time()))
-        for label, seeds in Counter(job.label for job in jobs.values()).items():
-            screen.out(f"{label}  {count(seeds, 'seed')}")
-        screen.note(f"{len(plan.configurations)} configurations, {len(jobs)} jobs; nothing was run")
+        list_jobs(plan)
         return exits.VALID
     options = {
         "--system": system,
@@ -140,7 +159,7 @@ def campaign(
     with (
         clusters.connect_machines(cluster, screen.note) as machines,
         closing(campaigns.Campaign(plan, resume=resume, run_jobs=machines.run_jobs)) as running,
-        freeze_code(running.revision),
+        freeze_code(revision()),
     ):
         was_reported = running.night.finished is not None and (plan.folder / exports.JSON).is_file()
         earlier = conclusion.summarise_night(running) if was_reported else None
@@ -166,6 +185,52 @@ def campaign(
         elif running.untested:
             screen.note(f"to test {', '.join(running.untested)} after all, continue with `{resuming}`")
         return code
+
+
+def list_jobs(plan: config.Plan) -> None:
+    """Prints what a night would run."""
+    if plan.repository is not None:
+        screen.out(f"build: {plan.repository.build}")
+    jobs = plan.jobs(int(time.time()))
+    for label, seeds in Counter(job.label for job in jobs.values()).items():
+        screen.out(f"{label}  {count(seeds, 'seed')}")
+    screen.note(f"{len(plan.configurations)} configurations, {len(jobs)} jobs; nothing was run")
+
+
+def find_own_repository(file: Path, plugin_names: Sequence[str], own: Mapping[str, Any]) -> Repository | None:
+    """Returns the user's repository, or None if the campaign file has no build command."""
+    if not (command := config.read_header(file).build):
+        return None
+    releases = re.findall(r"(?:^|,)release=([^,]+)", own["options"] or "")
+    code = [*plugin_names, *map(str, plugins.files()), own["compose"], own["manifest"], *releases]
+    return find_repository(file, command, filter(None, code))
+
+
+def build(file: Path, repository: Repository, budget: str | None, runs: str | None) -> None:
+    """Builds the user's checkout within the budget. Raises UsageError if this fails."""
+    header = config.read_header(file)
+    limit = budget or header.budget
+    end = inf if limit is None else time.monotonic() + config.budget_of(limit)
+    folder = Path(runs or Settings().runs) / str(header.name)
+    screen.note(f"building {repository.revision()}: {repository.build}")
+    # Don't replace the programs of a night that is still running.
+    with campaigns.lock(folder) if folder.is_dir() else nullcontext():
+        try:
+            repository.run_build(go_on=lambda: time.monotonic() < end)
+        except BuildFailed:
+            conclusion.delete_summaries(folder)
+            raise
+
+
+def find_branch_point(plan: config.Plan, since: str) -> str:
+    """Returns the commit with which `--since` compares. Raises UsageError if the tested code has no such commit."""
+    for repository in plan.repositories:
+        if any(map(repository.covers, plan.configurations)):
+            return repository.find_branch_point(since)
+    raise UsageError(
+        "--since must build and test earlier commits of the database: add its build command to the campaign file, "
+        "such as `build: make` (see `sunder docs repository`)"
+    )
 
 
 def announce(running: campaigns.Campaign, *, resume: bool, goes_on: bool) -> None:
@@ -194,13 +259,7 @@ def follow(running: campaigns.Campaign) -> bool:
         nonlocal next_page
         show(lambda: progress)
         if (began := time.monotonic()) >= next_page:
-            with conclusion.tolerating(running.plan.folder):
-                pages.write(
-                    running.plan.folder,
-                    conclusion.summarise_night(running),
-                    running.outcomes,
-                    f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}: {progress}",
-                )
+            conclusion.write_page(running, progress)
             ended = time.monotonic()
             next_page = ended + max(PAGE_SECONDS, (ended - began) / PAGE_SHARE)
 
@@ -231,10 +290,12 @@ def conclude(
     `earlier` is the summary that an earlier command has reported for this night, if any. If `traces`, first uses
     `machines` to find the commits that introduced the bugs.
     """
-    running.finish()
+    has_ended = running.finish()
     plan = running.plan
     if traces and not running.broken_off:
         conclusion.trace_bugs(running, machines, releases, since)
+        if has_ended and not running.broken_off:
+            running.finish()  # the night ends after its search
     night = conclusion.summarise_night(running)
     if running.is_late() and any(
         conclusion.lacks_commit(running, releases, entry) for entry in night.entries

@@ -1,5 +1,6 @@
 """`sunder prune` and `sunder reap`: delete old runs, and clean up after runs that were killed."""
 
+import re
 from pathlib import Path
 
 import click
@@ -8,7 +9,7 @@ from rich.filesize import decimal as file_size
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.results import wording
+from sunder.harness.results import run_folder, wording
 from sunder.harness.results.recording import discard_folder
 from sunder.harness.web import old_runs
 from sunder.harness.worlds import leftovers
@@ -54,22 +55,29 @@ def prune(runs: Path, keep: int, removes: bool) -> int:
 
 
 @click.command()
+@click.argument("run", metavar="[RUN]", required=False)
 @option("--dry-run", "list what would be removed, and remove nothing")
 @option("--hosts", "clean the hosts in this file instead of this machine", "FILE")
-def reap(dry_run: bool, hosts: Path | None) -> int:
+def reap(run: str | None, dry_run: bool, hosts: Path | None) -> int:
     """Clean up after runs that were killed.
 
     Removes containers, networks, processes and temporary directories of runs that no longer exist, and nodes that
     --leave-running kept. With --hosts it cleans those hosts, and also removes packages kept for the next run.
+    With RUN, it removes only the containers, networks and volumes of that run. RUN is the folder of a run with
+    --leave-running, or the id in the names of its containers.
 
     \b
         sunder reap --dry-run
         sunder reap
+        sunder reap runs/latest
         sunder reap --hosts hosts.yaml
     """
-    removed, problems = (
-        leftovers.reap_here(dry_run) if hosts is None else leftovers.reap_hosts(hosts, dry_run)
-    )
+    if hosts is not None and run is not None:
+        raise UsageError("--hosts cleans up after all killed runs on these hosts: leave out RUN")
+    if hosts is not None:
+        removed, problems = leftovers.reap_hosts(hosts, dry_run)
+    else:
+        removed, problems = leftovers.reap_here(dry_run, "" if run is None else find_run_id(run))
     for text in removed:
         screen.out(text)
     for problem in problems:
@@ -77,3 +85,13 @@ def reap(dry_run: bool, hosts: Path | None) -> int:
     if not (removed or problems):
         screen.out("nothing was left behind")
     return exits.HARNESS_ERROR if problems else exits.VALID
+
+
+def find_run_id(run: str) -> str:
+    """Returns the id of a run's containers. Raises UsageError if `run` is neither an id nor a folder that has one."""
+    found = str(run_folder.read_run(Path(run)).environment.get("run_id", "")) if Path(run).is_dir() else run
+    if not re.fullmatch(r"[0-9a-f]{10}", found):
+        raise UsageError(
+            f"{run} names no run that has left its nodes running: give its folder, or an id from `sunder reap --dry-run`"
+        )
+    return found

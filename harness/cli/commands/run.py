@@ -274,7 +274,10 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
     for node, address in addresses.items():
         screen.out(f"running  {node}  {address}")
     if addresses:
-        screen.out("remove   sunder reap")
+        screen.out(f"remove   sunder reap {recording.environment.get('run_id', '')}".strip())
+    if (collected := recording.folder / run_files.COLLECTED).is_dir():
+        files = sum(path.is_file() for path in collected.glob("*/**/*"))
+        screen.out(f"files    {files or 'none'} collected in {collected}")
     if again is not None:
         from sunder.harness.reproduce.determinism import SAME
 

@@ -31,6 +31,9 @@ class Deployment:
     logs: ClassVar[tuple[str, ...]] = ()
     """Log files that sunder does not find itself, such as `("/srv/db/trace-*",)`. If `start` starts the database, the
     first one is read instead of its standard error or the journal, and must have no `*`."""
+    collect: ClassVar[tuple[str, ...]] = ()
+    """Files and folders to copy from each node into the run folder, such as `("/cover", "/data/core.*")`. sunder first
+    stops the nodes with SIGTERM, unless they must continue. A relative path is one beside the node's `files`."""
     health_path: ClassVar[str] = ""
     """An HTTP path on this port that has the status 200 when a node is ready. By default, a client must connect."""
     metrics_path: ClassVar[str] = ""

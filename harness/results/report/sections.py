@@ -32,7 +32,7 @@ from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.wording import count, cut, duration, items, mapping, seconds
 from sunder.harness.worlds.kubernetes import EVENT, OPERATOR
 from sunder.history.history import Operation
-from sunder.history.op import NEMESIS, Header
+from sunder.history.op import BUILT_IN, NEMESIS, Header
 
 LOG_LINES_MAX = 240
 MEANWHILE_MAX = 40
@@ -404,7 +404,15 @@ def _render_yaml(value: Mapping[str, Any]) -> Markup:
     return el("pre", cut(written, TEXT_MAX), class_="block")
 
 
+OF_THE_STORE = ("spares", "creeping_rot", "unrestricted", "mutant")
+
+
 def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
     """Shows the settings of the run, the guarantees of the tested system, and the environment."""
     about = {**msgspec.to_builtins(header), "environment": environment}
+    if (
+        header.system != BUILT_IN
+    ):  # these settings are for the built-in store, so leave them out unless they are used
+        for part in ("config", "environment"):
+            about[part] = {k: v for k, v in about.get(part, {}).items() if v or k not in OF_THE_STORE}
     return titled_section("Setup", "", _render_yaml({name: value for name, value in about.items() if value}))

@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import glob
 import io
 import tarfile
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, ClassVar
+from pathlib import PurePosixPath
+from typing import IO, Any, ClassVar
 
 import docker.errors
 
 from sunder.checkers.health.crashes import FATAL_SIGNALS
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import Reply, State
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
@@ -25,6 +28,7 @@ from sunder.harness.worlds.containers.engine import (
     ask_engine,
 )
 from sunder.harness.worlds.nodes.node import (
+    LOG_S,
     POLL_S_MAX,
     SHARED_FOLDERS,
     NotReady,
@@ -260,6 +264,20 @@ class ContainerNode(RunningNode):
 
     async def kill_children(self) -> None:
         """Does nothing, because the kernel kills all other processes of a container when its first process exits."""
+
+    async def pack_files(self, pattern: PurePosixPath, archive: IO[bytes]) -> PurePosixPath:
+        """Asks the engine, because the container has stopped. The engine knows no patterns, so this packs their folder."""
+        path = next(each for each in (pattern, *pattern.parents) if not glob.has_magic(str(each)))
+
+        def fetch(api: Any) -> None:
+            with contextlib.suppress(docker.errors.NotFound):
+                archive.writelines(api.get_archive(self.container, str(path))[0])
+
+        try:
+            await self._ask(fetch, LOG_S)
+        except docker.errors.APIError as trouble:
+            raise NodeProblem(str(trouble.explanation)) from None
+        return path.parent
 
     async def log_end(self) -> str:
         printed = await self._ask(lambda api: api.logs(self.container, tail=200))

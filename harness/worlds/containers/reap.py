@@ -43,29 +43,29 @@ class Leftover(NamedTuple):
 
 
 def reap_containers(
-    client: Engine, all: bool = True, *, dry_run: bool = False, wait_seconds: float = REMOVAL_S
+    client: Engine, all: bool = True, *, dry_run: bool = False, run: str = "", wait_seconds: float = REMOVAL_S
 ) -> Reaped:
     """Removes the containers, networks and volumes of dead runs, and the unfinished images of killed builds.
 
     With `all`, also removes containers that were meant to keep running after their run. With `dry_run`, removes
     nothing, and returns what would be removed. `wait_seconds` is the maximum time to spend on the leftovers of each
-    run.
+    run. With the id of a `run`, looks only at this one.
     """
-    found = _find_labelled(client, RUN_LABEL)
+    found = _find_labelled(client, f"{RUN_LABEL}={run}" if run else RUN_LABEL)
     dead: set[str] = set()
     living: set[str] = set()
     for part in found:
         # A user's container may have inherited an empty label from its image. Skip such containers.
-        if run := part.labels[RUN_LABEL]:
+        if owner := part.labels[RUN_LABEL]:
             if OWNER_LABEL in part.labels and is_alive(part.labels[OWNER_LABEL]):
-                living.add(run)
+                living.add(owner)
             elif all or KEEP_LABEL not in part.labels:
-                dead.add(run)
+                dead.add(owner)
     dead -= living
     parts = [part for part in found if part.labels[RUN_LABEL] in dead]
     left: list[Leftover] = []
     if not dry_run:
-        left = [part for run in sorted(dead) for part in remove(client, run, wait_seconds=wait_seconds)]
+        left = [part for each in sorted(dead) for part in remove(client, each, wait_seconds=wait_seconds)]
     removed = {(part.kind, part.name) for part in parts if part not in left}
     return Reaped(tuple(sorted(removed)), tuple(f"{part.kind} {part.id[:12]}" for part in left), len(living))
 

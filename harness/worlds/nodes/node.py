@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import json
 import re
@@ -10,7 +11,8 @@ import secrets
 import shlex
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import ClassVar, NamedTuple, get_args
+from pathlib import PurePosixPath
+from typing import IO, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import IN_BACKGROUND, Reply, State
@@ -28,6 +30,8 @@ POLL_S = 0.01
 POLL_S_MAX = 0.2
 LOG_S = 300.0
 """The maximum time to copy a log."""
+PART_BYTES = 4 << 20
+"""How much of a file one command copies."""
 CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
 SILENT = "no answer"
@@ -457,6 +461,46 @@ class RunningNode:
 
     async def kill(self) -> None:
         await processes.kill([self], time.monotonic_ns)
+
+    async def shut_down(self) -> bool:
+        """Ends the program with SIGTERM after the run. Returns False if it had to be killed.
+
+        This records no exit and reads no output, because the run is over.
+        """
+        state = await self.state()
+        if state == "paused":
+            await self._send("CONT")
+        if state != "dead":
+            await self._send("TERM")
+        deadline = time.monotonic() + processes.STOP_S
+        while await self.state() != "dead":
+            if time.monotonic() > deadline:
+                await self._send("KILL")
+                return False
+            await asyncio.sleep(POLL_S_MAX)
+        return True
+
+    async def pack_files(self, pattern: PurePosixPath, archive: IO[bytes]) -> PurePosixPath:
+        """Writes a tar archive with at least the files that match a pattern, or nothing if there are none.
+
+        Returns the folder to which the names in the archive are relative. Raises NodeProblem if this fails.
+        """
+        packed = (await self.remote.check_output("mktemp")).strip()
+        try:
+            # The status 1 means that a file has changed while tar read it.
+            await self.remote.check_output(
+                f"( cd {self.root}/ && mapfile -t found < <(compgen -G {shlex.quote(f'.{pattern}')}); "
+                f'[ -z "$found" ] || tar -czf {packed} "${{found[@]}}" || [ $? = 1 ] )',
+                LOG_S,
+            )
+            while part := await self.remote.check_output(
+                f"tail -c +{archive.tell() + 1} {packed} 2>/dev/null | head -c {PART_BYTES} | base64 -w0",
+                LOG_S,
+            ):
+                archive.write(base64.b64decode(part))
+        finally:
+            await self.remote.run(f"rm -f {packed}")
+        return PurePosixPath("/")
 
     async def write(self, path: str, content: bytes) -> None:
         await write_file(self.remote, path, content)

@@ -25,6 +25,7 @@ from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+from sunder.harness.worlds.nodes.collection import Collection
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
 from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
@@ -72,6 +73,7 @@ class NodesWorld:
         families: tuple[str, ...] = (),
         begin: Callable[[Mapping[str, RunningNode]], Awaitable[None]] | None = None,
         clients: ClientProcesses | None = None,
+        collection: Collection | None = None,
     ) -> None:
         """`families` are the families of faults that can be injected. The seed decides random details of the faults.
 
@@ -87,6 +89,11 @@ class NodesWorld:
         self._make_program = programs
         self._families = ("partition", *families)
         self._begin = begin
+        self._collection = collection
+        self._ended_ns: int | None = None
+        """The wall-clock time at which the nodes were stopped for `collection`. Their later output is not judged."""
+        self._log_bytes: dict[str, int] = {}
+        """The size of each node's log at that time."""
         self._clients = clients
         self._nodes: dict[str, RunningNode] = {}
         self._made = {name: asyncio.Event() for name in self._all}
@@ -130,7 +137,10 @@ class NodesWorld:
             for name, node in self._nodes.items()
             if node.program.port
         }
-        return Summary(time.time_ns() - self.now_ns(), addresses if self.provider.stays_reachable else None)
+        began_ns = time.time_ns() - self.now_ns()
+        if not self.provider.stays_reachable:
+            return Summary(began_ns)
+        return Summary(began_ns, addresses, run_id=self.provider.run_id)
 
     # Start and stop
 
@@ -233,7 +243,8 @@ class NodesWorld:
 
     async def stop(self) -> None:
         """Collects the logs, and frees all machines. This ends all faults. Further calls do nothing."""
-        stopping = self._stopping = self._stopping or asyncio.ensure_future(self._stop())
+        is_interrupted = (task := asyncio.current_task()) is not None and task.cancelling() > 0
+        stopping = self._stopping = self._stopping or asyncio.ensure_future(self._stop(is_interrupted))
         cancelled: asyncio.CancelledError | None = None
         while not stopping.done():
             try:
@@ -244,9 +255,14 @@ class NodesWorld:
             raise cancelled
         stopping.result()
 
-    async def _stop(self) -> None:
+    async def _stop(self, is_interrupted: bool) -> None:
         self._processes.end_throttling(self._all)
         await self.provider.settle()
+        if self._collection is not None and not is_interrupted:
+            if self._collection.stops_nodes:
+                self._ended_ns = time.time_ns()
+                self._log_bytes = {name: node.log_sizes[-1][1] for name, node in self._nodes.items()}
+            await self._collection.collect([self._nodes[name] for name in self._all if name in self._nodes])
         for transport in [*self._transports]:
             transport.close()
         await asyncio.gather(
@@ -300,10 +316,13 @@ class NodesWorld:
         path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
         log = path.read_bytes() if path.exists() else b""
         if (stamps := self.provider.line_times.get(node)) is not None:
+            if self._ended_ns is not None and (judged := bisect_left(stamps, self._ended_ns)) < len(stamps):
+                stamps, log = stamps[:judged], b"".join(log.splitlines(keepends=True)[:judged])
             began_ns = time.time_ns() - self.now_ns()
             times = [Written(line, at_ns - began_ns, at_ns - began_ns) for line, at_ns in enumerate(stamps)]
             times.append(Written(len(stamps), 0, self.now_ns()))  # the provider may have added lines
         else:
+            log = log[: self._log_bytes.get(node)]
             sizes = [*running.log_sizes, (time.monotonic_ns(), len(log))]
             times = [*_times_by_size(log, [(at_ns - zero_ns, size) for at_ns, size in sizes])]
         files, problem = running.log_files.outputs(zero_ns), running.log_files.problem

@@ -14,6 +14,7 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
+from sunder.harness.judging import run_files
 from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class RealWorld(World):
 
     def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
+        from sunder.harness.worlds.nodes.collection import Collection
         from sunder.harness.worlds.nodes.forked_clients import fork_clients
         from sunder.harness.worlds.nodes.programs import Programs
         from sunder.harness.worlds.nodes.running import NodesWorld
@@ -54,6 +56,7 @@ class RealWorld(World):
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
 
+        collects = bool(database.collect) and folder is not None
         folder = folder or scratch.until_exit("run")
         provider, client, clients = self.provide(test, folder), cluster.client, None
         if issubclass(client, ProcessClient):
@@ -62,6 +65,8 @@ class RealWorld(World):
             clients = ClientProcesses(client, launcher, test.concurrency, only_workers=False)
         elif "client" in test.families:
             clients = fork_clients(database.client_type(), database.client_options, test.concurrency)
+        must_continue = self.finds_running_nodes(database) or self.restarts_nodes or provider.stays_reachable
+        collection = Collection(database.collect, folder / run_files.COLLECTED, stops_nodes=not must_continue)
         world = NodesWorld(
             test.nodes,
             programs.build,
@@ -71,6 +76,7 @@ class RealWorld(World):
             families=test.needed_families,
             begin=begin,
             clients=clients,
+            collection=collection if collects else None,
         )
         return world
 

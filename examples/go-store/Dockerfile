@@ -1,0 +1,4 @@
+FROM scratch
+COPY bin/kv /kv
+WORKDIR /data
+ENTRYPOINT ["/kv", "/data"]

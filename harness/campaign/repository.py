@@ -1,0 +1,315 @@
+"""The git repository of the tested database: builds it, and checks out its commits in a temporary copy.
+
+The user's repository and sunder's own differ only in the fields of `Repository`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+
+import msgspec
+
+from sunder.harness.campaign.outcomes.database import Commit
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.registry import DATABASES, find_world
+from sunder.harness.config.settings import Settings
+from sunder.harness.planted_bugs import apply
+from sunder.harness.planted_bugs.apply import top
+from sunder.harness.worlds.simulator.world import needs_real_nodes
+
+OF_CHECKOUT = frozenset(
+    {"GIT_COMMON_DIR", "GIT_DIR", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_WORK_TREE"}
+)
+"""The environment variables that tell git which checkout to use."""
+
+POLL_SECONDS = 0.5
+OUTPUT_LINES = 10
+"""How many lines of a failed build to show."""
+
+
+class BuildFailed(UsageError):
+    """The build command has failed, or was stopped."""
+
+
+UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
+"""The errors of `Checkout.at`."""
+
+
+class Repository(msgspec.Struct, frozen=True, kw_only=True):
+    """A git repository with the code of a database. All paths but `root` are relative to `root`."""
+
+    root: Path
+    paths: tuple[str, ...] = (".", ":!*.md")
+    """The files that can cause a failure, as pathspecs of git. Other files stay as they are when a commit is taken out."""
+    checks: tuple[str, ...] = ()
+    """The files of the test. A commit that changes only these has made a failure visible, but has not caused it."""
+    build: str = ""
+    """The shell command that builds the database. Empty for sunder's own store, which needs no build."""
+    folder: str = "."
+    """The folder in which `build` runs."""
+    variable: str = ""
+    """For sunder's own store: the environment variable that makes a new process use the code of a copy."""
+
+    def covers(self, settings: Settings) -> bool:
+        """Whether this repository has the code that a run tests, and repeating the run can compare its commits."""
+        world = find_world(settings.world)
+        if world.deterministic and not world.simulated:
+            return False  # every attempt in the emulated machine is the same, so they give no rate
+        return not world.simulated if self.build else not needs_real_nodes(DATABASES[settings.system])
+
+    def with_checks(self, files: Iterable[Path]) -> Repository:
+        """Returns the repository with these files as those of the test. Ignores files elsewhere.
+
+        Raises UsageError if one of them would lead from a copy of the repository back to the checkout.
+        """
+        inside = [
+            path for path in map(Path.resolve, files) if path.is_relative_to(self.root) and path.is_file()
+        ]
+        for name, text in {
+            "the build command": self.build.encode(),
+            **{p.name: p.read_bytes() for p in inside},
+        }.items():
+            if f"{self.root}/".encode() in text:
+                raise UsageError(
+                    f"{name} contains the path {self.root}, so every commit would be tested with the same files: use a relative path"
+                )
+        return msgspec.structs.replace(
+            self, checks=tuple(str(path.relative_to(self.root)) for path in inside)
+        )
+
+    def revision(self) -> str:
+        """Returns the current commit, with `-dirty` if files have changed."""
+        return git(self.root, "describe", "--always", "--dirty", "--abbrev=12", "--exclude", "*", check=False)
+
+    def find_branch_point(self, revision: str) -> str:
+        """Returns the last common commit of the checkout and another branch or commit.
+
+        Raises UsageError if the checkout does not have it, for example because the clone is shallow.
+        """
+        words = ("rev-parse", "--quiet", "--verify", "--end-of-options", f"{revision}^{{commit}}")
+        commit = git(self.root, *words, check=False)
+        found = commit and git(self.root, "merge-base", commit, "HEAD", check=False)
+        if not found:
+            missing = "no common commit with it" if commit else "no such commit"
+            raise UsageError(
+                f"--since {revision}: {self.root} has {missing}: fetch it first, for example with `git fetch --unshallow`"
+            )
+        return found
+
+    def forge(self) -> str:
+        """Returns the address of the repository's web page, or "" if it has none."""
+        try:
+            return forge_of(git(self.root, "remote", "get-url", "origin", check=False))
+        except OSError:  # git is not installed
+            return ""
+
+    def run_build(self, root: Path | None = None, go_on: Callable[[], bool] = lambda: True) -> None:
+        """Builds the database in the checkout, or in its copy at `root`.
+
+        Raises BuildFailed if the command fails, or if `go_on` returns False before it has ended.
+        """
+        folder = (root or self.root) / self.folder
+        if not self.build:
+            return
+        if not folder.is_dir():
+            raise BuildFailed(f"there is no folder {folder} for the build command")
+        with TemporaryFile() as output:
+            build = subprocess.Popen(
+                self.build,
+                shell=True,
+                cwd=folder,
+                env=_environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+            try:
+                while build.poll() is None and go_on():
+                    with suppress(subprocess.TimeoutExpired):
+                        build.wait(POLL_SECONDS)
+            finally:
+                if is_stopped := build.poll() is None:
+                    os.killpg(build.pid, signal.SIGKILL)
+                    build.wait()
+            if is_stopped:
+                raise BuildFailed(f"the budget was spent before `{self.build}` had ended: raise the budget")
+            if build.returncode:
+                output.seek(0)
+                last = output.read().decode(errors="replace").splitlines()[-OUTPUT_LINES:]
+                said = f"the build command `{self.build}` ended with the status {build.returncode}, so nothing was tested"
+                raise BuildFailed("\n".join([said, *last]))
+
+
+def own_repositories() -> tuple[Repository, ...]:
+    """Returns sunder's own repository twice, or nothing if sunder does not run from a checkout.
+
+    With the first, only the store comes from an earlier commit, so that changes of the simulator have no influence.
+    With the second, all of sunder does.
+    """
+    if not (top() / ".git").exists():
+        return ()
+    # Tests and texts cannot cause a failure, and often conflict when a commit is taken out.
+    whole = (".", ":!tests", ":!*.md")
+    return (
+        Repository(root=top(), paths=apply.PACKAGES, variable=apply.VARIABLE),
+        Repository(root=top(), paths=whole, checks=("checkers",), variable="PYTHONPATH"),
+    )
+
+
+def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
+    """Returns the repository of a campaign file that has a build command. `code` has the values of the options with
+    which the user has named code, such as a plugin. The build may still have to make these files.
+
+    A file from a stranger must not run a command. So this raises UsageError unless git tracks the file, in a
+    repository whose code the user runs anyway.
+    """
+    file = file.resolve()
+    found = git(Path.cwd(), "rev-parse", "--show-toplevel", check=False)
+    root = Path(found).resolve()
+    if not (found and git(root, "--literal-pathspecs", "ls-files", "--", str(file), check=False)):
+        raise UsageError(
+            f"{file.name} has a build command, which runs only if the file belongs to the git repository that you are in: "
+            f"read the command, then `git add {file.name}`"
+        )
+    if not any(Path(word).resolve().is_relative_to(root) for text in code for word in text.split()[-1:]):
+        raise UsageError(
+            f"{file.name} has a build command, but the test uses no code of {root}: "
+            "name your client with --plugin FILE, or your compose file with --compose FILE"
+        )
+    return Repository(root=root, build=build, folder=str(file.parent.relative_to(root)))
+
+
+class Checkout:
+    """A temporary copy of a repository, in which any commit can be checked out. The user's checkout never changes."""
+
+    def __init__(self, repository: Repository, copy: Path) -> None:
+        """Creates the copy in an empty directory. Raises CalledProcessError if git cannot do this."""
+        self.repository = repository
+        self.copy = copy
+        self.paths = repository.paths
+        self.variables = {repository.variable: str(copy)} if repository.variable else {}
+        """The environment variables with which a process uses the code of the copy."""
+        self.has_built = False
+        self.git("clone", "--quiet", "--shared", "--sparse", str(repository.root), ".")
+        if repository.variable == apply.VARIABLE:
+            self.git("sparse-checkout", "set", *self.paths)
+            variant = apply.Variant(mutant="", digest="", directory=str(copy))
+            (copy / apply.MANIFEST).write_bytes(msgspec.json.encode(variant))
+        else:
+            self.git("sparse-checkout", "disable")
+
+    def git(self, *words: str, check: bool = True, text: str = "") -> str:
+        return git(self.copy, *words, check=check, text=text)
+
+    def locate(self, word: str) -> str:
+        """Returns a word of a command line for use in the copy. A path into the user's repository then leads into the copy."""
+        if not self.repository.build:
+            return word
+        # Don't follow the last link, because some build tools link their results into the repository.
+        path = Path(word).parent.resolve() / Path(word).name if os.path.exists(word) else word
+        return f"{path}/".replace(f"{self.repository.root}/", f"{self.copy}/")[:-1]
+
+    @contextmanager
+    def at(
+        self, commit: str, without: Sequence[str] = (), go_on: Callable[[], bool] = lambda: True
+    ) -> Generator[None]:
+        """Checks out a commit, takes out the changes of the commits in `without`, and builds the database.
+
+        Raises one of UNUSABLE if the changes to take out conflict with later ones, if the build fails, or if the commit
+        is missing, for example because the clone is shallow.
+        """
+        lent: list[Path] = []
+        try:
+            self.git("checkout", "--quiet", "--force", "--detach", f"{commit}^0")
+            for other in without:
+                self._take_out(other)
+            # A commit may be older than the test. It then gets the files of the test as they are today.
+            for name in self.repository.checks:
+                if (today := self.repository.root / name).is_file() and not (self.copy / name).exists():
+                    (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
+                    (self.copy / name).write_bytes(today.read_bytes())
+                    lent.append(self.copy / name)
+            self.has_built = True
+            self.repository.run_build(self.copy, go_on)
+            yield
+        finally:
+            for path in lent:
+                path.unlink(missing_ok=True)
+            self.git("reset", "--quiet", "--hard")
+
+    def _take_out(self, commit: str) -> None:
+        """Reverts the changes of a commit in the copy. Raises CalledProcessError if they conflict with later changes."""
+        commit = self.git("rev-parse", "--verify", "--end-of-options", f"{commit}^0")
+        if self.git("merge-base", "HEAD", commit) != commit or self._is_reverted(commit):
+            return  # this version does not contain the change
+        # Unlike `diff`, `diff-tree` ignores the user's settings, such as colours and external tools.
+        change = self.git(
+            "diff-tree", "-p", "--binary", "--full-index", commit, f"{commit}~1", "--", *self.paths
+        )
+        # Git expects an empty line after the change of a binary file.
+        self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
+
+    def _is_reverted(self, commit: str) -> bool:
+        """Returns whether a later commit reverted this one. Searches only up to the commit that is checked out."""
+        undone = self._ids_of_changes("diff-tree", "-p", commit, f"{commit}~1", "--", *self.paths)
+        later = self._ids_of_changes("log", "-p", "--no-merges", f"{commit}..HEAD", "--", *self.paths)
+        return not undone.isdisjoint(later)
+
+    def _ids_of_changes(self, *words: str) -> set[str]:
+        """Runs a git command that prints changes, and returns their patch ids, which do not depend on line numbers."""
+        return {
+            line.split()[0]
+            for line in self.git("patch-id", "--stable", text=f"{self.git(*words)}\n").splitlines()
+        }
+
+    def changes_only_checks(self, commit: str) -> bool:
+        checks = (f":!{path}" for path in self.repository.checks)
+        return not self.git("diff", "--name-only", f"{commit}~1", commit, "--", *self.paths, *checks)
+
+    def describe(self, commit: str) -> Commit:
+        """Returns the author, date and subject of a commit."""
+        # Put the date last. If a commit has no subject, an empty last line would be lost.
+        about = self.git("log", "-1", "--no-show-signature", "--format=%h%n%an%n%s%n%as", commit)
+        number, author, subject, date = about.encode(errors="replace").decode().split("\n")
+        return Commit(id=number, author=author, date=date, subject=subject)
+
+
+def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
+    """Runs git in a folder, and returns its output. `text` is its input."""
+    done = subprocess.run(
+        ["git", *words],
+        cwd=folder,
+        env=_environment(),
+        check=check,
+        capture_output=True,
+        input=text.encode(errors="surrogateescape"),
+    )
+    # A change can contain any bytes, so don't let Python convert the ends of lines or refuse other encodings.
+    return done.stdout.decode(errors="surrogateescape").strip("\n")
+
+
+def _environment() -> dict[str, str]:
+    # Git hooks set these variables. With them, git would use the user's checkout instead of the copy.
+    return {name: value for name, value in os.environ.items() if name not in OF_CHECKOUT}
+
+
+def forge_of(remote: str) -> str:
+    """Converts the address of a git remote to the address of its web page. Leaves out names and passwords.
+
+    >>> forge_of("git@github.com:org/db.git"), forge_of("https://bot:secret@git.example.org/org/db")
+    ('https://github.com/org/db', 'https://git.example.org/org/db')
+    >>> forge_of("/srv/db.git")
+    ''
+    """
+    found = re.fullmatch(
+        r"(?:(?:https?|ssh)://)?(?:[^@/]*@)?([\w.-]+\.\w+)(?::\d+/|[:/])([\w./~-]+?)(?:\.git)?/?", remote
+    )
+    return f"https://{found[1]}/{found[2]}" if found else ""

@@ -1,0 +1,135 @@
+"""Shows that campaigns name the guilty commit of a user's repository on real nodes, and gate its pull requests.
+
+    python tests/benchmarks/bench_guilty_commit.py FOLDER [SCENE...]
+
+Makes a repository from examples/go-store in FOLDER for each scene, and runs a short campaign in it. By default, it plays
+all scenes. It needs Docker and Go. The exit code is 1 if a scene ends in the wrong way.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "go-store"
+
+CAMPAIGN = """
+build: make
+budget: 40m
+shrink: false
+workers: 4
+defaults: {system: program, workload: register, nodes: 3, time: 4s, rate: 30, concurrency: 3, keys: 3}
+seeds: 3 new
+settings:
+  - faults:
+      - {at: 0.2s, fault: power-loss, nodes: minority, for: 2s}
+      - {at: 3s, fault: power-loss, nodes: all, for: 0.2s}
+"""
+PARTITIONS = """
+  - faults:
+      - {at: 0.5s, fault: partition, shape: isolate, nodes: n1, for: 3s}
+"""
+
+NO_FSYNC = ("Write faster", "server/disk.go", "\t\tmust(disk.file.Sync())\n", "")
+OLD_READS = (
+    "Answer if the other nodes are slow",
+    "server/nodes.go",
+    "\tif err != nil {\n\t\treturn nil\n",
+    "\tif slow, _ := err.(interface{ Timeout() bool }); slow != nil && slow.Timeout() {\n\t\treturn &Record{}\n\t}\n"
+    "\tif err != nil {\n\t\treturn nil\n",
+)
+"""Another bug with the same symptom, a stale read: a node that does not answer in time counts as having agreed."""
+
+
+class Project:
+    """A copy of the example in a new git repository."""
+
+    def __init__(self, folder: Path, campaign: str) -> None:
+        self.folder = folder
+        shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns("bin", "runs", "__pycache__"))
+        (folder / "short.yaml").write_text(campaign)
+        self.git("init", "--quiet", "--initial-branch", "main")
+        self.git("add", "--all")
+        self.git("commit", "--quiet", "--message", "Begin")
+        self.harmless = 0
+
+    def git(self, *words: str) -> str:
+        command = ["git", "-c", "user.name=Bea", "-c", "user.email=bea@example.org", *words]
+        return subprocess.check_output(command, cwd=self.folder, text=True).strip()
+
+    def change(self, subject: str, file: str, old: str, new: str) -> str:
+        """Commits a change, and returns the id of the commit."""
+        text = (self.folder / file).read_text()
+        assert text.count(old) == 1, (file, old)
+        (self.folder / file).write_text(text.replace(old, new))
+        self.git("commit", "--quiet", "--all", "--message", subject)
+        return self.git("rev-parse", "--short", "HEAD")
+
+    def change_harmlessly(self, times: int) -> None:
+        """Commits changes that alter the program, but not what it guarantees."""
+        for number in range(self.harmless, self.harmless + times):
+            self.change(
+                f"Log step {number}", "server/main.go", 'log.Print("ready', f'log.Print("ready {number}'
+            )
+        self.harmless += times
+
+    def campaign(self, *words: str) -> tuple[int, list[str]]:
+        """Returns the exit code, and for each bug its commit, `main` if it is inherited, or `?`."""
+        command = [sys.executable, "-m", "sunder", "campaign", "short.yaml", "--plugin", "kv.py", *words]
+        code = subprocess.run(command, cwd=self.folder, check=False).returncode
+        night = self.folder / "runs/short/night.json"
+        bugs = json.loads(night.read_text())["bugs"] if night.is_file() else []
+        return code, [b["commit"]["id"] if b["commit"] else "main" if b["accepted"] else "?" for b in bugs]
+
+
+def night(folder: Path, before: int) -> bool:
+    """One of eleven commits removes the fsync."""
+    project = Project(folder, CAMPAIGN)
+    project.change_harmlessly(before)
+    guilty = project.change(*NO_FSYNC)
+    project.change_harmlessly(10 - before)
+    return project.campaign() == (1, [guilty])
+
+
+def pull_request(folder: Path, *, is_harmless: bool, main_has_bug: bool) -> bool:
+    project = Project(folder, CAMPAIGN + PARTITIONS * main_has_bug)
+    if main_has_bug:
+        project.change(*OLD_READS)
+    project.git("checkout", "--quiet", "-b", "feature")
+    project.change_harmlessly(1)
+    if is_harmless:
+        return project.campaign("--since", "main") == (0, ["main"] * main_has_bug)
+    guilty = project.change(*NO_FSYNC)
+    code, bugs = project.campaign("--since", "main")
+    return code == 1 and guilty in bugs
+
+
+SCENES = {
+    "night-1": lambda folder: night(folder, before=6),
+    "night-2": lambda folder: night(folder, before=2),
+    "night-3": lambda folder: night(folder, before=9),
+    "guilty": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=False),
+    "harmless": lambda folder: pull_request(folder, is_harmless=True, main_has_bug=False),
+    "guilty-on-a-bug": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=True),
+    "harmless-on-a-bug": lambda folder: pull_request(folder, is_harmless=True, main_has_bug=True),
+}
+
+
+def main(folder: Path, scenes: list[str]) -> int:
+    wrong = 0
+    for scene in scenes or SCENES:
+        began = time.monotonic()
+        is_right = SCENES[scene](folder / scene)
+        wrong += not is_right
+        print(
+            f"{scene}: {'right' if is_right else 'WRONG'} after {time.monotonic() - began:.0f} s", flush=True
+        )
+    return int(wrong > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), sys.argv[2:]))

@@ -1,0 +1,204 @@
+"""A campaign builds the user's repository, and searches its commits on real nodes, where failures are a matter of chance."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import pytest
+from commands import printed, python, refused
+from containers import node_image
+from test_bugs import Repository as Git
+
+from sunder.harness.campaign import versions
+from sunder.harness.campaign.repository import Checkout, Repository
+from sunder.harness.campaign.versions import Search
+from sunder.harness.campaign.versions_on_nodes import VersionsOnNodes
+from sunder.harness.config.configuration import encode_settings, resolve
+from sunder.harness.judging import run_files
+
+LOST, CRASH = "linearizability/stale-read/db", "crashes/crash/db"
+
+
+@pytest.fixture
+def git(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Git:
+    made = Git(tmp_path / "db")
+    monkeypatch.chdir(made.folder)
+    return made
+
+
+# The search. A commit has a bug if it has a file with that name, and the build says which files it saw.
+
+Chances = Callable[[list[str]], float | None]
+
+
+def search(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chance: Chances, seed: int = 1
+) -> tuple[VersionsOnNodes, Path, list[object]]:
+    """Returns a search for LOST, its run, and the list of its attempts. `chance` gets the files of a build, and returns
+    how often it fails, or None if it gives no verdict. Every attempt also shows CRASH."""
+    draws, attempts = random.Random(seed), list[object]()
+
+    def attempt(run: Path, checkout: Checkout, search: Search) -> tuple[str, ...] | None:
+        attempts.append(share := chance((checkout.copy / "built").read_text().split()))
+        return None if share is None else (CRASH, *[LOST] * (draws.random() < share))
+
+    monkeypatch.setattr(versions, "attempt", attempt)
+    for name in ("run", "copy"):
+        (tmp_path / f"{name}-{seed}").mkdir()
+    run = tmp_path / f"run-{seed}"
+    (run / run_files.SETTINGS).write_bytes(msgspec.json.encode(encode_settings(resolve({"world": "docker"}))))
+    repository = Repository(root=git.folder, build="test ! -e broken && ls >built")
+    return VersionsOnNodes(Checkout(repository, tmp_path / f"copy-{seed}"), Search(), LOST, {}), run, attempts
+
+
+@pytest.mark.parametrize(("share", "attempts_max"), [(1.0, 20), (0.4, 130)])
+def test_a_failure_by_chance_is_traced_to_its_commit(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: float, attempts_max: int
+) -> None:
+    commits = [git.commit(f"Add {name}", add=name) for name in ("a", "b", "c", "lost", "d", "e", "f")]
+    found, run, attempts = search(git, tmp_path, monkeypatch, lambda files: share * ("lost" in files))
+    assert [commit.id for commit in found.cause(run).commits] == [commits[3]]
+    assert len(attempts) <= attempts_max
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_no_commit_is_blamed_for_a_failure_that_all_of_them_have(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    for name in "abc":
+        git.commit(f"Add {name}", add=name)
+    found, run, _ = search(git, tmp_path, monkeypatch, lambda files: 0.4, seed)
+    assert found.cause(run).commits == ()
+
+
+@pytest.mark.parametrize(
+    ("main", "branch", "is_inherited"),
+    [(0.0, 0.6, False), (0.6, 0.6, True), (None, 1.0, None), (0.0, 0.0, None)],
+)
+def test_a_branch_is_compared_with_main_by_the_rate_of_one_failure(
+    git: Git,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    main: float | None,
+    branch: float,
+    is_inherited: bool | None,
+) -> None:
+    base = git.git("rev-parse", "HEAD")
+    git.commit("Change", add="change")
+    found, run, _ = search(git, tmp_path, monkeypatch, lambda files: branch if "change" in files else main)
+    assert found.is_inherited(run, base) is is_inherited
+
+
+def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(
+    git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broken = git.commit("Break the build", add="broken")
+    git.commit("Mend it", remove="broken")
+    found, run, attempts = search(git, tmp_path, monkeypatch, lambda files: 0.0)
+    assert found.rate(run, "main") is not None
+    attempts.clear()
+    assert (found.rate(run, broken), attempts) == (None, [])
+
+
+# The command
+
+PLUGIN = """
+import socket
+from pathlib import Path
+
+import sunder
+
+
+class Db(sunder.Database):
+    port = 8000
+    command = lambda self, node, nodes: "python3 server.py"
+    files = lambda self, node, nodes: {"server.py": Path(__file__).parent / "built.py"}
+
+
+class Client(sunder.Client):
+    def open(self, node):
+        self.address = node.address, node.port
+
+    def ask(self, *words):
+        with socket.create_connection(self.address, timeout=4) as server:
+            server.sendall(" ".join(map(str, words)).encode())
+            return server.recv(100).decode() or None
+
+    def read(self, key):
+        return self.ask(key)
+
+    def write(self, key, value):
+        self.ask(key, value)
+"""
+
+SERVER = """
+import socket
+
+values, listener = {}, socket.create_server(("", 8000))
+while True:
+    with listener.accept()[0] as client:
+        key, _, value = client.recv(100).decode().partition(" ")
+        if value:
+            values[key] = value
+        client.sendall(values.get(key, "").encode())
+"""
+
+
+def commit_campaign(git: Git, build: str, more: str = "") -> None:
+    Path("db.py").write_text(PLUGIN)
+    Path("night.yaml").write_text(f"build: {json.dumps(build)}\nsystems: db\n{more}")
+    Path(".gitignore").write_text("built.py\nruns\n__pycache__\n")
+    git.commit("Test it with sunder")
+
+
+def test_the_build_command_of_a_stranger_does_not_run(git: Git) -> None:
+    Path("theirs.yaml").write_text("build: touch ran\n")
+    assert "git add theirs.yaml" in refused(["campaign", "theirs.yaml", "--plugin", "db.py"])
+    git.commit("Keep their file")
+    assert "uses no code of" in refused(["campaign", "theirs.yaml"])
+    assert "build: touch ran" in printed(["campaign", "theirs.yaml", "--compose", "c.yaml", "--dry-run"]).out
+    assert not Path("ran").exists()
+
+
+def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_night(git: Git) -> None:
+    commit_campaign(git, "echo main.go:7: undefined: x; exit 3")
+    (summary := Path("runs/night/summary.md")).parent.mkdir(parents=True)
+    summary.write_text("night found no bug.")
+    said = printed(["campaign", "night.yaml", "--plugin", "db.py"], 254).err
+    assert "status 3" in said and said.count("main.go:7: undefined: x") >= 3
+    assert not summary.exists()
+
+
+def test_a_build_ends_with_the_budget(git: Git) -> None:
+    commit_campaign(git, "sleep 600")
+    said = printed(["campaign", "night.yaml", "--plugin", "db.py", "--budget", "100ms"], 254).err
+    assert "the budget was spent" in said
+
+
+def test_since_needs_a_build_command_for_another_database(git: Git) -> None:
+    Path("night.yaml").write_text("systems: etcd\nworkloads: register\n")
+    assert "add its build command" in refused(["campaign", "night.yaml", "--since", "main"])
+
+
+@pytest.mark.docker
+def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_test(git: Git) -> None:
+    node_image()
+    Path("server.py").write_text(SERVER)
+    git.commit("Write the server")
+    git.git("checkout", "--quiet", "-b", "feature")
+    Path("server.py").write_text(SERVER.replace("values[key] = value", "values.setdefault(key, value)"))
+    guilty = git.commit("Write faster")
+    settings = "defaults: {nodes: 1, time: 1s, nemesis: none, keys: 1, concurrency: 1}"
+    commit_campaign(git, "cp server.py built.py", f"seeds: 1\nshrink: false\n{settings}")
+    git.git("remote", "add", "origin", "git@example.org:bea/db.git")
+    words = ("-m", "sunder", "campaign", "night.yaml", "--plugin", "db.py", "--since", "main")
+    done = python(*words, at=git.folder)
+    assert done.returncode == 1, done.stderr
+    night = json.loads(Path("runs/night/night.json").read_text())
+    assert [bug["commit"]["url"] for bug in night["bugs"]] == [f"https://example.org/bea/db/commit/{guilty}"]
+    assert git.git("rev-parse", "HEAD").startswith(night["revision"])
+    assert git.git("status", "--porcelain") == ""
