@@ -38,6 +38,9 @@ from sunder.harness.results import run_folder
 START_SECONDS = 120.0
 """How much longer than the run itself a replay may take before it is stopped."""
 
+NODES_START_SECONDS = 1200.0
+"""The same on real nodes, whose images may have to be built first."""
+
 ATTEMPTS = 20
 """How many times to repeat a simulated run on each version of the code. Each attempt has a different seed."""
 
@@ -391,7 +394,8 @@ def _replay(
     loading = map(locate, plugins.words())
     options = ["--json", "--times", str(times), *loading, *configuration.own_flags(chosen)]
     command = [sys.executable, "-P", "-m", "sunder", "replay", str(run.absolute()), *options]
-    end = time.monotonic() + times * (settings.time_seconds + settings.recovery_time_seconds) + START_SECONDS
+    end = time.monotonic() + times * (settings.time_seconds + settings.recovery_time_seconds)
+    end += START_SECONDS if find_world(settings.world).simulated else NODES_START_SECONDS
     if not os.path.isdir(directory := locate(".")):
         return None  # the commit is older than the current directory
     with (

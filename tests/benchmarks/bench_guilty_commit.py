@@ -22,27 +22,21 @@ build: make
 budget: 40m
 shrink: false
 workers: 4
-defaults: {system: program, workload: register, nodes: 3, time: 4s, rate: 30, concurrency: 3, keys: 3}
+defaults: {system: program, workload: register, nodes: 1, time: 7s, rate: 15, concurrency: 2, keys: 5}
 seeds: 3 new
 settings:
-  - faults:
-      - {at: 0.2s, fault: power-loss, nodes: minority, for: 2s}
-      - {at: 3s, fault: power-loss, nodes: all, for: 0.2s}
+  - faults: [{at: 2s, fault: power-loss, nodes: all, for: 0.1s}]
 """
-PARTITIONS = """
-  - faults:
-      - {at: 0.5s, fault: partition, shape: isolate, nodes: n1, for: 3s}
-"""
+"""One node is enough for these bugs, and keeps the runs short."""
+
+CLOCKS = "  - faults: [{at: 2s, fault: skew, offsets: {n1: -60s}, for: 4s}]\n"
 
 NO_FSYNC = ("Write faster", "server/disk.go", "\t\tmust(disk.file.Sync())\n", "")
-OLD_READS = (
-    "Answer if the other nodes are slow",
-    "server/nodes.go",
-    "\tif err != nil {\n\t\treturn nil\n",
-    "\tif slow, _ := err.(interface{ Timeout() bool }); slow != nil && slow.Timeout() {\n\t\treturn &Record{}\n\t}\n"
-    "\tif err != nil {\n\t\treturn nil\n",
+WALL_CLOCK = (
+    ("Use the time", "server/nodes.go", "var client =", "var now = time.Now\nvar client ="),
+    ("Order writes by time", "server/main.go", "newest.Version + 1", "uint64(now().UnixNano())"),
 )
-"""Another bug with the same symptom, a stale read: a node that does not answer in time counts as having agreed."""
+"""Another bug with the same symptom: it loses writes if a clock goes back."""
 
 
 class Project:
@@ -96,9 +90,9 @@ def night(folder: Path, before: int) -> bool:
 
 
 def pull_request(folder: Path, *, is_harmless: bool, main_has_bug: bool) -> bool:
-    project = Project(folder, CAMPAIGN + PARTITIONS * main_has_bug)
-    if main_has_bug:
-        project.change(*OLD_READS)
+    project = Project(folder, CAMPAIGN + CLOCKS * main_has_bug)
+    for change in WALL_CLOCK * main_has_bug:
+        project.change(*change)
     project.git("checkout", "--quiet", "-b", "feature")
     project.change_harmlessly(1)
     if is_harmless:
