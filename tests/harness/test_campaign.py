@@ -692,6 +692,14 @@ def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> N
         assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
 
 
+def test_the_page_of_a_night_does_not_say_ended_during_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    page, seen = Path("runs/night/index.html"), list[str]()
+    monkeypatch.setattr(grouping, "group", lambda *_: seen.append(page.read_text()))
+    campaign("seeds: 7..7\nnemeses: kill", code=1)
+    assert "searching for the commits" in seen[0] and ">Ended<" not in seen[0]
+    assert ">Ended<" in page.read_text()
+
+
 def test_ctrl_c_during_the_search_for_commits_keeps_the_summary(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(*_: Any, **_more: Any) -> None:
         raise KeyboardInterrupt

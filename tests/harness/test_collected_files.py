@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import io
 import tarfile
+from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 import pytest
 from containers import node_image
+from docker_nodes import docker_engine
 
 import sunder
 from sunder.harness.worlds.nodes.collection import unpack
@@ -39,21 +41,38 @@ class Client(sunder.Client):
         return False
 
 
-@pytest.mark.docker
-@pytest.mark.parametrize("has_image", [False, True])
-def test_files_that_nodes_write_as_they_stop_are_collected(tmp_path: Path, has_image: bool) -> None:
-    tag = node_image()
+@pytest.fixture(params=["", "sunder-test-collect:1"], ids=["program", "image"])
+def tag(request: pytest.FixtureRequest) -> Iterator[str]:
+    """No image, or one that runs the command of the database."""
+    base, name = node_image(), request.param
+    with docker_engine() as engine:
+        if name:
+            made = engine.api.create_container(base)["Id"]
+            engine.api.commit(made, *name.split(":"), changes=['ENTRYPOINT ["env"]'])
+            engine.api.remove_container(made)
+        yield name
+        if name:
+            engine.api.remove_image(name)
 
+
+@pytest.mark.docker
+def test_files_that_nodes_write_as_they_stop_are_collected(tmp_path: Path, tag: str) -> None:
     class Covered(sunder.Database):
-        image = tag if has_image else ""
+        image = tag
         port = 8000
-        formation_seconds = 0.1
+        formation_seconds = last_read_seconds = 0.1
         collect = ("/tmp/cover", "/tmp/core.*", "/nowhere")
 
         def command(self, node: object, nodes: object) -> list[str]:
             return ["python3", "-c", SERVER]
 
-    test = sunder.Test(database=Covered(), world=sunder.Docker(nodes=2), workload=REGISTER, time_seconds=0.2)
+    test = sunder.Test(
+        database=Covered(),
+        world=sunder.Docker(nodes=2),
+        workload=REGISTER,
+        time_seconds=0.2,
+        recovery_time_seconds=1,
+    )
     result = sunder.run(test, runs=tmp_path)
     assert result.folder is not None
     folder = result.folder / "collected"

@@ -15,6 +15,7 @@ from typing import Any, cast
 
 import docker.errors
 import pytest
+from commands import printed
 from containers import contained, node_image, run_id
 from docker_nodes import docker_engine, held, stub_store, stub_world
 
@@ -250,7 +251,10 @@ def test_containers_that_should_keep_running_are_removed_only_on_request(tmp_pat
             assert len(held(left)) == 3
             reap_containers(client, all=False)
             assert len(held(left)) == 3
-            reap_containers(client)
+            assert printed(["reap", "0123456789"]).out == "nothing was left behind\n"
+            assert len(held(left)) == 3
+            assert f"sunder-{left}" in printed(["reap", "--dry-run"]).out
+            printed(["reap", left])
             assert held(left) == []
         finally:
             remove(client, left)

@@ -258,6 +258,12 @@ def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
     )
 
 
+def test_a_missing_driver_is_reported_with_a_remedy(tmp_path: Path) -> None:
+    (tmp_path / "needs_driver.py").write_text("import no_such_driver\n")
+    told = sunder("run", "--client", "needs_driver.py", into=tmp_path).stderr
+    assert "(line 1): No module named 'no_such_driver': install its package" in " ".join(told.split())
+
+
 def test_a_missing_plugin_is_reported_in_one_sentence() -> None:
     told = refused(["run", "--plugin", "nowhere.py"])
     assert "there is no plugin nowhere.py: give a Python file, or the name of a module" in told

@@ -236,3 +236,10 @@ def test_a_partly_healed_partition_is_described_as_such(after: dict[str, Any], s
     """
     told = str(sections.faults(found(text), ("partition",)))
     assert (f"only partly healed: {said} still cut" in told) is bool(said)
+
+
+def test_the_setup_of_another_database_has_no_settings_of_the_built_in_store() -> None:
+    shown = sections.setup(
+        Header(system="mydb", config={"nodes": 3, "creeping_rot": False}), {"mutant": None}
+    )
+    assert "nodes" in shown and "creeping_rot" not in shown and "mutant" not in shown
