@@ -331,12 +331,18 @@ def parse_releases(text: str) -> Releases:
     return Releases(variable, found)
 
 
+class _Obligation(msgspec.Struct):
+    name: str
+    status: str
+
+
 class _Printed(msgspec.Struct):
     """The part of `sunder replay --json` that a search needs."""
 
     verdict: Valid
     attempts: Attempts
     fingerprints: tuple[str, ...] = ()
+    obligations: tuple[_Obligation, ...] = ()
 
 
 def repeats(
@@ -368,13 +374,18 @@ def repeats(
 def attempt(run: Path, checkout: Checkout, search: Search) -> tuple[str, ...] | None:
     """Replays a run once with the code in `checkout`, and returns the fingerprints of its failures.
 
-    Returns None if the attempt says nothing about the code: it could not run, or tested too little. A shrunk run
-    always tests little, so it needs only to run.
+    Returns None if the attempt says nothing about the code: it could not run, or the database served too little.
+    A shrunk run always tests little, so it needs only to run. A fault without an effect is no obstacle, because a power
+    loss has none on a database that has synced all its writes.
     """
     printed = _replay(run, checkout.variables, 1, search.own, search.go_on, checkout.locate)
     if printed is None or printed.verdict is Valid.HARNESS_ERROR:
         return None
-    return None if printed.verdict is Valid.UNKNOWN and not small_runs.is_small(run) else printed.fingerprints
+    has_gaps = any(
+        each.status == "open" and not each.name.startswith("fault:") for each in printed.obligations
+    )
+    is_void = printed.verdict is Valid.UNKNOWN and has_gaps and not small_runs.is_small(run)
+    return None if is_void else printed.fingerprints
 
 
 def _replay(
