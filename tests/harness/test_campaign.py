@@ -731,7 +731,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
 def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
     stored: list[int] = []
 
-    def die(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
+    def die(worker: Worker, settings: Settings, answer: Result, seconds: float | None) -> list[Result]:
         with closing(sqlite3.connect("runs/night/campaign.sqlite")) as database:
             stored.append(
                 database.execute("SELECT count(*) FROM result WHERE verdict = 'invalid'").fetchone()[0]
@@ -747,7 +747,7 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
 def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
-    def note(worker: Worker, settings: Settings, result: Result) -> list[FinishedJob]:
+    def note(worker: Worker, settings: Settings, result: Result, seconds: float | None) -> list[FinishedJob]:
         left.append(result.path)
         return []
 
@@ -764,7 +764,7 @@ def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
 ) -> None:
     happened: list[Any] = []
 
-    def note(worker: Worker, settings: Settings, answer: Result) -> list[Result]:
+    def note(worker: Worker, settings: Settings, answer: Result, seconds: float | None) -> list[Result]:
         happened.append("shrink")
         return []
 

@@ -27,7 +27,7 @@ from small_nights import campaign, plan, run_night
 import sunder
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import campaign as campaigns
-from sunder.harness.campaign import config, pool, versions
+from sunder.harness.campaign import config, pool, repository
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.jobs import FinishedJob, Job
@@ -520,7 +520,7 @@ def test_a_red_night_ends_with_a_small_run_and_a_test_that_fails(
     monkeypatch.setattr(pool, "run_jobs", REALLY)
     # This folder is not a git repository, so the campaign skips the long search for the commit that
     # introduced the bug.
-    monkeypatch.setattr(versions, "top", lambda: alone)
+    monkeypatch.setattr(repository, "top", lambda: alone)
     options = "{isolation: snapshot, guaranteed_isolation: serializable}"
     campaign(
         f"{{systems: txdb, workloads: append, seeds: [2], settings: {{time: 10s, options: {options}}}}}",
