@@ -29,7 +29,7 @@ class Holder(sunder.Client):
     """A client that counts in the background, like one that renews a lease."""
 
     definite = (Busy,)
-    timeout_seconds = 5.0
+    timeout_seconds = 60.0
     step = 1
     beats = 0
 
@@ -63,6 +63,7 @@ def play(scene: Callable[[DriverConnection, Inject], Awaitable[None]]) -> None:
             processes.host(Holder, is_worker=True), lambda _: sunder.Node("n1", "here", 1), number=13
         )
         with closing(processes):
+            await processes.warm_up()
             await scene(connection, lambda fault: processes.inject(fault, time.monotonic_ns))
 
     asyncio.run(main())

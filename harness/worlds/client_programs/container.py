@@ -67,8 +67,6 @@ def run_without_input(image: str, command: Sequence[str]) -> tuple[str, str]:
 
 
 class ContainerPrograms(Launcher):
-    starts_slowly = True
-
     def __init__(self, image: str, command: Sequence[str], surroundings: Surroundings) -> None:
         self._image = image
         self._command = command

@@ -40,8 +40,6 @@ def run_without_input(command: Sequence[str]) -> tuple[str, str]:
 
 
 class LocalPrograms(Launcher):
-    starts_slowly = True
-
     def __init__(self, command: Sequence[str], surroundings: Surroundings) -> None:
         self._command = command
         self._surroundings = surroundings

@@ -49,9 +49,6 @@ class Process:
 class Launcher:
     """Starts processes for the clients of one run, and sends signals to them. By default, they run on this machine."""
 
-    starts_slowly = False
-    """Whether the processes should start before the run."""
-
     def begin(self) -> None:
         """Called on the event loop before the first process starts."""
 
@@ -169,11 +166,10 @@ class ClientProcesses:
 
     async def warm_up(self) -> None:
         """Starts a process for each worker, so that the first operations do not wait for that."""
-        if self.launcher.starts_slowly:
-            missing = range(self._concurrency - len(self._idle))
-            started = await concurrently(limits.in_thread(None, self.launcher.start) for _ in missing)
-            with self._turn:
-                self._idle += started
+        missing = range(self._concurrency - len(self._idle))
+        started = await concurrently(limits.in_thread(None, self.launcher.start) for _ in missing)
+        with self._turn:
+            self._idle += started
 
     def take(self, number: int | None) -> Process:
         """Returns a process for the client with this number. None stands for a client of sunder's own requests."""

@@ -85,9 +85,13 @@ class _Server(Launcher):
 
     def start(self) -> Process:
         ours, theirs = socket.socketpair()
-        with self._turn, ours, theirs:
+        with self._turn, ours, theirs, contextlib.suppress(OSError):
             socket.send_fds(self._control, [b"+"], [theirs.fileno()])
-            return _Copy(int(self._control.recv(20)), _pipe(ours))
+            if pid := self._control.recv(20):
+                return _Copy(int(pid), _pipe(ours))
+        raise UsageError(
+            "faults on clients need a client that another process can import: define it at the top level of a file"
+        )
 
     def close(self) -> None:
         if self._server is not None:
