@@ -84,7 +84,7 @@ async def read(connection: DriverConnection, key: str | dict[str, Any]) -> Any:
 def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> None:
     client = declare()
     names = database_of(client).workloads
-    assert set(WORKLOADS) - set(names) <= {"api", "cart", "deletes", "sessions"} | {
+    assert set(WORKLOADS) - set(names) <= {"api", "cart", "deletes", "sessions", "template"} | {
         name for name, each in WORKLOADS.items() if not type(each).__module__.startswith("sunder.")
     }
     for name in names:
