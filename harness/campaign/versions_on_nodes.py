@@ -93,7 +93,8 @@ class VersionsOnNodes(Versions):
         has_own_nodes = has_clusters(settings.world) and "containers" not in dict(settings.withheld)
         times = min(times_max, self.search.clusters if has_own_nodes else 1)
         with ThreadPoolExecutor(times) as pool:
-            return [*pool.map(lambda _: versions.attempt(run, self.checkout, self.search), range(times))]
+            running = [pool.submit(versions.attempt, run, self.checkout, self.search) for _ in range(times)]
+        return [each.result() for each in running]
 
     def shows(self, run: Path, commit: str, without: Sequence[str], times: int) -> bool | None:
         rate = self.rate(run, commit, without, times, once=True)
