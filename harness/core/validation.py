@@ -122,7 +122,7 @@ def _of_faults(test: Test) -> Iterator[str]:
                     f"the fault {name} is ended by Python code, which cannot run if sunder is killed: "
                     "if the nodes were already running before the test, write `heal` as a shell command"
                 )
-    if len(test.all_nodes) - world.spares == 1 and {"partition", "network"} & families:
+    if world.nodes == 1 and {"partition", "network"} & families:
         yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
     if "membership" in families and database.defines("join") and world.nodes == 1:
         yield "the only node cannot leave its cluster: add nodes, or leave membership out of --nemesis"
