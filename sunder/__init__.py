@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from sunder.harness.core.api.arguments import NAMESPACE as NAMESPACE
     from sunder.harness.core.api.arguments import VALUE as VALUE
     from sunder.harness.core.api.arguments import earlier as earlier
+    from sunder.harness.core.api.arguments import keys as keys
     from sunder.harness.core.api.botocore import botocore_operations as botocore_operations
     from sunder.harness.core.api.operations import operation as operation
     from sunder.harness.core.aspects.administration import Administration as Administration
@@ -102,7 +103,7 @@ PUBLIC = {
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
-    "harness.core.api.arguments": ("KEY", "NAMESPACE", "VALUE", "earlier"),
+    "harness.core.api.arguments": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys"),
     "harness.core.api.botocore": ("botocore_operations",),
     "harness.core.api.operations": ("operation",),
     "harness.core.aspects.administration": ("Administration",),

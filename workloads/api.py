@@ -14,7 +14,7 @@ from sunder.history.generator import Ask, Draw, Generator, fn, stagger
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Options
 
-KEYS = ("k0",) * 7 + ("k1",) * 2 + ("k2",)
+KEY_CHOICES = (0,) * 7 + (1,) * 2 + (2,)
 PREFIX_LENGTHS = (0, 1, 1, 2, 2, 3, 4)
 READS_MAX = 4
 NEEDED_DEPTH = 3
@@ -32,8 +32,8 @@ class Choices:
     """The methods whose answers the latest arguments need."""
     _values: int = 0
 
-    def draw_key(self) -> str:
-        return NAMESPACE + self.random.choice(KEYS)
+    def draw_key(self, names: Sequence[str]) -> str:
+        return NAMESPACE + names[self.random.choice(KEY_CHOICES)]
 
     def draw_value(self) -> str:
         self._values += 1

@@ -95,7 +95,8 @@ class Api:
             lost
             and f"{len(lost):,} of {len(lost) + len(tested):,} cases, because calls got no answer, such as {_read_error(lost[0])}",
             loose and f"{_name_some(loose)}, because equal runs differ there",
-            unread and f"the last reads of {unread:,} cases, because they were refused after the heal",
+            unread
+            and f"the last reads of {unread:,} cases, because what they took from earlier answers has expired",
             unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
             "calls through different nodes, because only one node is guaranteed" * declared.one_node,
         ]
@@ -350,7 +351,7 @@ def _count_pairs(judged: Sequence[Seen]) -> Counter[tuple[str, str]]:
 
 
 def _is_unread(seen: Seen) -> bool:
-    """Whether a read that had answered was refused after the heal. A compaction can cause this, and so can lost data."""
+    """Whether a read that had answered was refused after the heal, as that of a compacted revision is."""
     return any(each.type == "fail" and i in seen.compared[0] for i, each in seen.later.items())
 
 

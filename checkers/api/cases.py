@@ -29,6 +29,10 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     def __str__(self) -> str:
         return f"{self.method}({', '.join(f'{name}={show(each)}' for name, each in self.arguments.items())})"
 
+    @property
+    def needs_earlier_answer(self) -> bool:
+        return b'{"$earlier":' in msgspec.json.encode(self.arguments, order="sorted")
+
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     """How a call ended. Only what a method returns is compared. `fail` and `info` mean the same as for operations."""

@@ -185,6 +185,8 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
         if needs_real_nodes(found):
             values["world"] = "docker"
         values["nemesis_interval"] = found.nemesis_interval_seconds
+        if found.nodes_max:
+            values["nodes"] = min(found.nodes_max, Settings().nodes)
         excluded = found.refused_faults()
     if preset is not None:
         must_exist("preset", preset)

@@ -26,7 +26,7 @@ class Server:
         self.db, self.clock, self.node, self.ids = database, runtime.clock, int(node[1:]), 0
         self.sleep = runtime.sleep
         self.db.term += 1
-        if self.db.defect == "forgets":
+        if self.db.defect in ("forgets", "hides"):
             self.db.table.clear()
 
     async def start(self): ...
@@ -93,6 +93,8 @@ class Client(sunder.Client):
         body = json.dumps([method, key, value, expected])
         request = f"POST / HTTP/1.1\\r\\nContent-Length: {len(body)}\\r\\n\\r\\n{body}"
         answer = json.loads((await self.transport.request(request.encode(), 300_000_000)).partition(b"\\r\\n\\r\\n")[2])
+        if self.defect == "hides" and method == "get" and answer["value"] is None:
+            raise sunder.Definite("not found")
         return answer["second"] if self.defect == "masked" else answer
 
 
@@ -100,7 +102,7 @@ class Table(sunder.Database, sunder.Simulated):
     read_every_node = False
     waived = {"formation": "all nodes share one table"}
     term = revision = 0
-    defect = sunder.option("what is wrong", *"none races shares forgets ignores random refuses masked busy throws".split())
+    defect = sunder.option("what is wrong", *"none races shares forgets ignores random refuses masked busy throws hides".split())
     edition = sunder.option("the release", 1)
 
     def simulate(self, node, nodes, runtime):
@@ -195,6 +197,11 @@ def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_databas
 def test_a_read_that_changes_after_a_restart_is_invalid(run: Any) -> None:
     result = run("forgets", faults=KILL)
     assert "changed" in {each.kind for each in result.anomalies}
+
+
+def test_a_read_that_is_refused_after_a_restart_is_not_valid(run: Any) -> None:
+    result = run("hides", faults=KILL)
+    assert result.verdict != "valid" and "not found" in str(result.obligations)
 
 
 @pytest.mark.parametrize(

@@ -379,6 +379,13 @@ def test_a_cluster_needs_enough_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert problems_of(Shop(), world=sunder.Docker(nodes=2)) == ["shop needs at least 3 nodes: add --nodes 3"]
 
 
+def test_a_server_without_replication_gets_one_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Shop, "nodes_max", 1)
+    monkeypatch.setitem(DATABASES.data, "shop", Shop)
+    assert resolve({"system": "shop"}).nodes == 1
+    assert problems_of(Shop(), world=sunder.Docker(nodes=2)) == ["shop cannot have 2 nodes: add --nodes 1"]
+
+
 def test_a_guarantee_without_a_checker_is_refused() -> None:
     [problem] = problems_of(Shop(), "set")
     assert problem.startswith(

@@ -44,9 +44,10 @@ class _Source(NamedTuple):
     kind: Literal["key", "value", "namespace", "earlier"]
     name: str = ""
     of: tuple[str, ...] = ()
+    """The names of the keys, or the methods that give an earlier answer."""
 
 
-KEY = Annotated[str, _Source("key")]
+KEY = Annotated[str, _Source("key", of=("k0", "k1", "k2"))]
 """One of the few keys of a case. Most calls of a case get the same one."""
 
 VALUE = Annotated[str, _Source("value")]
@@ -54,6 +55,14 @@ VALUE = Annotated[str, _Source("value")]
 
 NAMESPACE = Annotated[str, _Source("namespace")]
 """The text with which all keys of a case begin. It has only lower-case letters and digits."""
+
+
+def keys(usual: str, second: str, third: str) -> Any:
+    """Returns a hint like `sunder.KEY`, whose three keys have these names after the namespace.
+
+    Use it if names have a structure in your database, such as `sunder.keys("a", "a/b", "a/")` for paths.
+    """
+    return Annotated[str, _Source("key", of=(usual, second, third))]
 
 
 def earlier(name: str, *, of: str | Sequence[str] = ()) -> Any:
@@ -120,7 +129,7 @@ def draw_argument(hint: Any, choices: Choices) -> Any:
 def _draw_source(source: _Source, choices: Choices) -> Any:
     match source.kind:
         case "key":
-            return choices.draw_key()
+            return choices.draw_key(source.of)
         case "value":
             return choices.draw_value()
         case "namespace":

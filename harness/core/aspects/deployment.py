@@ -40,6 +40,8 @@ class Deployment:
     """An HTTP path on this port with metrics in Prometheus' text format. The run folder keeps samples of them."""
     nodes_min: ClassVar[int] = 1
     """The smallest number of nodes that form a cluster."""
+    nodes_max: ClassVar[int | None] = None
+    """The largest number of nodes that form a cluster. It is 1 for a server without replication."""
     start_order: ClassVar[str] = "together"
     """How the nodes start: `together`, `first-alone` (the others start when the first node accepts clients), or
     `one-by-one`. For a compose file, use `depends_on`."""

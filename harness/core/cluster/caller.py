@@ -116,8 +116,11 @@ class Caller:
         first, run.answers = run.answers, {}
         try:
             for i in run.case.in_reads:
-                if is_lost(answer := await run.call(i, self.lane(0))):
-                    raise Definite(f"{run.case.calls[i].method}: {answer.value}")
+                call, answer = run.case.calls[i], await run.call(i, self.lane(0))
+                # A revision or a token from an earlier answer may expire. Any other refusal could hide lost data.
+                is_refused = answer.type == "fail" and i in first and first[i].type == "ok"
+                if is_lost(answer) or (is_refused and not call.needs_earlier_answer):
+                    raise Definite(f"{call.method}: {answer.value}")
             return run.answers
         finally:
             run.answers = first

@@ -30,8 +30,8 @@ MESSAGES = {
 ANSWERS = ("INVALID_ARGUMENT", "NOT_FOUND", "UNIMPLEMENTED")
 """The errors that depend only on the request and the data. They are compared like any other answer."""
 
-VERSION, MOD_REVISION = 0, 2
-"""What a transaction can compare."""
+MOD_REVISION = 2
+"""Makes a transaction compare the revision of a key's last change. By default, it compares the key's version."""
 
 DAY_SECONDS = 86_400
 
@@ -44,14 +44,23 @@ class OfKey(TypedDict):
     key: sunder.KEY
 
 
-class OfEntry(OfKey):
+class OfChange(OfKey, total=False):
+    prev_kv: bool
+
+
+class OfEntry(OfChange):
     value: sunder.VALUE
+
+
+class Condition(OfKey):
+    result: Literal[0, 1, 2, 3]
+    version: Literal[0, 1, 2]
 
 
 Step = (
     TypedDict("Get", {"get": OfKey})
     | TypedDict("Put", {"put": OfEntry})
-    | TypedDict("Delete", {"delete": OfKey})
+    | TypedDict("Delete", {"delete": OfChange})
 )
 
 
@@ -161,27 +170,34 @@ class EtcdApi(sunder.Client):
         return self.send_message("KV", "DeleteRange", key=start, range_end=end_of(namespace), prev_kv=prev_kv)
 
     @sunder.operation
-    def create(self, key, value, lease: Lease = None):
-        return self.change_revision(key, 0, {"put": {"key": key, "value": value, "lease": lease}}, [])
+    def transact(self, compare: list[Condition], success: list[Step], failure: list[Step]):
+        return self.send_message("KV", "Txn", compare=compare, success=success, failure=failure)
+
+    # The usual transactions on one key. Random ones rarely have these forms, and some servers accept no others.
 
     @sunder.operation
-    def update(self, key, value, revision: ModRevision):
-        return self.change_revision(
-            key, revision, {"put": {"key": key, "value": value}}, [{"get": {"key": key}}]
-        )
+    def create(self, key, value, lease: Lease = None, prev_kv: bool = False):
+        put = {"key": key, "value": value, "lease": lease, "prev_kv": prev_kv}
+        return self.change_revision(key, 0, {"put": put}, [])
 
     @sunder.operation
-    def delete_unchanged(self, key, revision: ModRevision):
-        return self.change_revision(key, revision, {"delete": {"key": key}}, [{"get": {"key": key}}])
+    def update(self, key, value, revision: ModRevision, lease: Lease = None, prev_kv: bool = False):
+        put = {"key": key, "value": value, "lease": lease, "prev_kv": prev_kv}
+        return self.change_revision(key, revision, {"put": put}, [{"get": {"key": key}}])
+
+    @sunder.operation
+    def delete_unchanged(self, key, revision: ModRevision, prev_kv: bool = False):
+        delete = {"key": key, "prev_kv": prev_kv}
+        return self.change_revision(key, revision, {"delete": delete}, [{"get": {"key": key}}])
+
+    @sunder.operation
+    def take(self, key, prev_kv: bool = False):
+        return self.transact([], [{"get": {"key": key}}, {"delete": {"key": key, "prev_kv": prev_kv}}], [])
 
     def change_revision(self, key, revision, step, otherwise):
-        unchanged = {"key": key, "target": MOD_REVISION, "mod_revision": revision}
-        return self.send_message("KV", "Txn", compare=[unchanged], success=[step], failure=otherwise)
-
-    @sunder.operation(result=range(4), version=[0, 1, 2])
-    def transact(self, key, result, version, success: list[Step], failure: list[Step]):
-        condition = {"key": key, "target": VERSION, "result": result, "version": version}
-        return self.send_message("KV", "Txn", compare=[condition], success=success, failure=failure)
+        return self.transact(
+            [{"key": key, "target": MOD_REVISION, "mod_revision": revision}], [step], otherwise
+        )
 
     @sunder.operation
     def grant_lease(self):

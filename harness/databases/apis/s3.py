@@ -1,8 +1,8 @@
-"""The operations of S3 on objects, their tags, versions and parts. Their arguments come from botocore's description."""
+"""The operations of S3 on objects, their tags, versions, locks and parts. Their arguments come from botocore's description."""
 
 from contextlib import suppress
 from functools import cache
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 import botocore.session
 from botocore.config import Config
@@ -17,10 +17,19 @@ CONFLICTS = ("ConditionalRequestConflict", "OperationAborted", "SlowDown")
 
 ETag = sunder.earlier("ETag", of="put_object")
 
+Name = sunder.keys("k0", "k0.txt", "k0/k1")
+"""Names look like paths, but S3 has no directories. So one name may be the beginning of another one."""
+
 
 class Tag(TypedDict):
     Key: Literal["a", "b"]
     Value: sunder.VALUE
+
+
+class Deleted(TypedDict):
+    Key: Name
+    ETag: NotRequired[ETag]
+    VersionId: NotRequired[sunder.earlier("VersionId")]
 
 
 class Part(TypedDict):
@@ -44,13 +53,14 @@ def open_session():
             "ListObjectsV2",
             "ListObjectVersions",
         ),
+        *("PutObjectLegalHold", "GetObjectLegalHold"),
         *("CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"),
     ),
     arguments={
-        "Key": sunder.KEY,
+        "Key": Name,
         "Body": sunder.VALUE,
         "Prefix": sunder.NAMESPACE,
-        "StartAfter": sunder.KEY,
+        "StartAfter": Name,
         "KeyMarker": sunder.earlier("NextKeyMarker"),
         "VersionIdMarker": sunder.earlier("NextVersionIdMarker"),
         "ContinuationToken": sunder.earlier("NextContinuationToken"),
@@ -63,7 +73,8 @@ def open_session():
         "Range": Literal["bytes=0-0", "bytes=1-", "bytes=-1", "bytes=9-"],
         "Metadata": dict[Literal["a", "b"], sunder.VALUE],
         "TagSet": tuple[Tag],
-        "Objects": tuple[TypedDict("Named", {"Key": sunder.KEY})],  # S3 deletes several objects one by one
+        "LegalHold": TypedDict("Hold", {"Status": Literal["ON", "ON", "OFF"]}),
+        "Objects": tuple[Deleted],  # S3 deletes several objects one by one
         "CopySource": sunder.earlier("source", of="put_source"),
         "UploadId": sunder.earlier("UploadId", of="create_multipart_upload"),
         "UploadPart.PartNumber": Literal[1],
@@ -80,6 +91,7 @@ class S3Api(sunder.Client):
     access_key = sunder.option("the id of the access key", "sunder")
     secret_key = sunder.option("the secret of the access key", "sunder-secret")
     versions = sunder.option("the bucket keeps old versions", False, varies=(True,))
+    locks = sunder.option("the bucket keeps old versions, and clients can lock them", False, varies=(True,))
 
     def open(self, node):
         once = Config(
@@ -96,7 +108,9 @@ class S3Api(sunder.Client):
             self.s3.head_bucket(Bucket=BUCKET)
         except ClientError:
             with suppress(self.s3.exceptions.BucketAlreadyOwnedByYou, self.s3.exceptions.BucketAlreadyExists):
-                self.s3.create_bucket(Bucket=BUCKET)
+                self.s3.create_bucket(
+                    Bucket=BUCKET, **{"ObjectLockEnabledForBucket": True} if self.locks else {}
+                )
         if self.versions and self.s3.get_bucket_versioning(Bucket=BUCKET).get("Status") != "Enabled":
             self.s3.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
 

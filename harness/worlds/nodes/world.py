@@ -104,6 +104,8 @@ class RealWorld(World):
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < database.nodes_min and self.starts_programs(database):
             yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"
+        if self.nodes > (database.nodes_max or self.nodes) and self.starts_programs(database):
+            yield f"{name} cannot have {self.nodes} nodes: add --nodes {database.nodes_max}"
         if test.preload_mb > database.data_mb and self.is_disposable and database.data:
             yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` of {name}"
 
