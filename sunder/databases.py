@@ -9,14 +9,14 @@ from typing import Any
 from sunder.harness.config.registry import DATABASES, SHIPPED, MissingDriver
 from sunder.harness.core.client import describe
 
-APIS = ("EtcdApi", "RedisApi", "S3Api")
-"""Clients for the workload `api` that work with every compatible server."""
+APIS = {"EtcdApi": "etcd", "RedisApi": "redis", "S3Api": "s3", "S3LockApi": "s3"}
+"""Clients for the workload `api` that work with every compatible server, and their modules."""
 
 
 def __getattr__(name: str) -> Any:
     if name in APIS:
         try:
-            return getattr(import_module(f"{SHIPPED}.apis.{name.removesuffix('Api').lower()}"), name)
+            return getattr(import_module(f"{SHIPPED}.apis.{APIS[name]}"), name)
         except ModuleNotFoundError as missing:
             raise MissingDriver(f"{name} needs a driver. {describe(missing)}") from None
     if name[:1].isupper() and name.lower() in DATABASES:

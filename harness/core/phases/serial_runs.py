@@ -4,7 +4,8 @@ A case usually needs one, because the order of its answers shows which order to 
 explain gets all other orders, and then repetitions that teach which fields vary (checkers/api/variation.py).
 """
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import count
 
@@ -70,9 +71,8 @@ class SerialRuns:
             # Later cases write before the reads are repeated, and this masks fields. A comparison with a reference needs
             # no repeated reads. Those of its last case only show that the database still answers.
             self._is_shared |= any(run.case.burst for _, (run, _) in made)
-            once = [] if self._is_shared else made[:-1]
-            cases = [Seen(run.case, run.answers) for _, (run, _) in once]
-            cases += [each async for each in self._reread(made[len(once) :])]
+            later = await self._reread(made if self._is_shared else made[-1:])
+            cases = [Seen(run.case, run.answers, later.get(key, {})) for key, (run, _) in made]
             self._begin()
             for case in [*self._samples, *(each.case for each in cases if each.case.reference)]:
                 self._known.add(case)
@@ -87,33 +87,33 @@ class SerialRuns:
             while await self._explain(cases):
                 pass
 
-    async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> AsyncIterator[Seen]:
+    async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> dict[str, Answers]:
+        """Returns the later answers of each case. A case that gets none is tried again after all others."""
         session, nodes = self._session, self._session.world.nodes
         absent, recorder = await session.world.absent(), session.recorder
         present = [node for node in nodes if node not in absent] or nodes
         invokers = {node: session.invoker(READER, node) for node in nodes}
-        end_ns = session.world.now_ns() + int(session.database.last_read_seconds * 1e9)
-        for key, (run, own) in made:
-            later: Answers = {}
-            for attempt in count():
-                node = (
-                    own
-                    if session.cluster.api_guarantee.one_node
-                    else present[next(self._turns) % len(present)]
-                )
-                asked = recorder.invoke(Op(READER, "invoke", REREAD, key, node=node, meta={"final": True}))
-                done = recorder.complete(await invokers[node].invoke(asked, recorder))
-                if done.type == "ok":
-                    later = msgspec.convert(done.value, Answers, str_keys=True)
-                    end_ns = session.world.now_ns() + int(session.database.last_read_seconds * 1e9)
-                    break
-                if session.world.now_ns() > end_ns and attempt >= len(present):
-                    return  # the database is down, which the checker `availability` reports
+        waiting, found, failures = deque(made), dict[str, Answers](), 0
+        answered_ns, patience_ns = session.world.now_ns(), int(session.database.last_read_seconds * 1e9)
+        # The checker `availability` reports the cases that remain.
+        while waiting and (failures <= len(present) or session.world.now_ns() <= answered_ns + patience_ns):
+            key, (_, own) = waiting[0]
+            node = (
+                own if session.cluster.api_guarantee.one_node else present[next(self._turns) % len(present)]
+            )
+            asked = recorder.invoke(Op(READER, "invoke", REREAD, key, node=node, meta={"final": True}))
+            done = recorder.complete(await invokers[node].invoke(asked, recorder))
+            if done.type == "ok":
+                found[waiting.popleft()[0]] = msgspec.convert(done.value, Answers, str_keys=True)
+                answered_ns, failures = session.world.now_ns(), 0
+                report_progress(session)
+            else:
+                failures += 1
+                waiting.rotate(-1 if failures % len(present) == 0 else 0)
                 await session.world.sleep(RETRY_NS)
-            report_progress(session)
-            yield Seen(run.case, run.answers, later)
         for each in invokers.values():
             each.close()
+        return found
 
     async def _explain(self, cases: Sequence[Seen]) -> bool:
         """Makes the serial runs that these cases lack. Returns whether it has learned anything."""

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from functools import cache
+from threading import Lock
 from typing import Literal, NotRequired, TypedDict
 
 import botocore.session
@@ -11,6 +12,8 @@ from botocore.exceptions import ClientError, ParamValidationError
 import sunder
 
 BUCKET = "sunder"
+
+SESSION, SESSION_LOCK = botocore.session.get_session(), Lock()
 
 CONFLICTS = ("ConditionalRequestConflict", "OperationAborted", "SlowDown")
 """The errors with which S3 may refuse any request that meets another one."""
@@ -38,8 +41,18 @@ class Part(TypedDict):
 
 
 @cache
-def open_session():
-    return botocore.session.get_session()
+def connect(address, access_key, secret_key, timeout_seconds):
+    """Returns the driver for a node. All clients share it, because botocore needs long to make one."""
+    once = Config(
+        retries={"total_max_attempts": 1},
+        connect_timeout=timeout_seconds,
+        read_timeout=timeout_seconds,
+        max_pool_connections=1000,
+        s3={"addressing_style": "path"},
+        response_checksum_validation="when_required",
+    )
+    keys = {"aws_access_key_id": access_key, "aws_secret_access_key": secret_key}
+    return SESSION.create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
 
 
 @sunder.botocore_operations(
@@ -53,7 +66,6 @@ def open_session():
             "ListObjectsV2",
             "ListObjectVersions",
         ),
-        *("PutObjectLegalHold", "GetObjectLegalHold"),
         *("CreateMultipartUpload", "UploadPart", "CompleteMultipartUpload", "AbortMultipartUpload"),
     ),
     arguments={
@@ -73,7 +85,6 @@ def open_session():
         "Range": Literal["bytes=0-0", "bytes=1-", "bytes=-1", "bytes=9-"],
         "Metadata": dict[Literal["a", "b"], sunder.VALUE],
         "TagSet": tuple[Tag],
-        "LegalHold": TypedDict("Hold", {"Status": Literal["ON", "ON", "OFF"]}),
         "Objects": tuple[Deleted],  # S3 deletes several objects one by one
         "CopySource": sunder.earlier("source", of="put_source"),
         "UploadId": sunder.earlier("UploadId", of="create_multipart_upload"),
@@ -91,28 +102,22 @@ class S3Api(sunder.Client):
     access_key = sunder.option("the id of the access key", "sunder")
     secret_key = sunder.option("the secret of the access key", "sunder-secret")
     versions = sunder.option("the bucket keeps old versions", False, varies=(True,))
-    locks = sunder.option("the bucket keeps old versions, and clients can lock them", False, varies=(True,))
 
     def open(self, node):
-        once = Config(
-            retries={"total_max_attempts": 1},
-            connect_timeout=self.timeout_seconds,
-            read_timeout=self.timeout_seconds,
-            s3={"addressing_style": "path"},
-            response_checksum_validation="when_required",
-        )
-        keys = {"aws_access_key_id": self.access_key, "aws_secret_access_key": self.secret_key}
-        address = f"http://{node.address}:{node.port}"
-        self.s3 = open_session().create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
+        with SESSION_LOCK:
+            self.s3 = connect(
+                f"http://{node.address}:{node.port}", self.access_key, self.secret_key, self.timeout_seconds
+            )
         try:
             self.s3.head_bucket(Bucket=BUCKET)
         except ClientError:
             with suppress(self.s3.exceptions.BucketAlreadyOwnedByYou, self.s3.exceptions.BucketAlreadyExists):
-                self.s3.create_bucket(
-                    Bucket=BUCKET, **{"ObjectLockEnabledForBucket": True} if self.locks else {}
-                )
+                self.create_bucket()
         if self.versions and self.s3.get_bucket_versioning(Bucket=BUCKET).get("Status") != "Enabled":
             self.s3.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+
+    def create_bucket(self):
+        self.s3.create_bucket(Bucket=BUCKET)
 
     def send_request(self, name, arguments):
         try:
@@ -137,3 +142,20 @@ class S3Api(sunder.Client):
         """Writes the object that copies read. S3 copies in two steps, so no burst may change it."""
         self.send_request("put_object", {"Key": f"{namespace}source", "Body": value})
         return {"source": f"{BUCKET}/{namespace}source"}
+
+
+@sunder.botocore_operations(
+    "s3",
+    ("PutObjectLegalHold", "GetObjectLegalHold"),
+    arguments={
+        "Key": Name,
+        "VersionId": sunder.earlier("VersionId", of="put_object"),
+        "LegalHold": TypedDict("Hold", {"Status": Literal["ON", "OFF"]}),
+    },
+    leave_out="Bucket|.*Checksum.*|RequestPayer",
+)
+class S3LockApi(S3Api):
+    """Adds Object Lock, which many servers lack. Its bucket keeps old versions."""
+
+    def create_bucket(self):
+        self.s3.create_bucket(Bucket=BUCKET, ObjectLockEnabledForBucket=True)
