@@ -19,10 +19,14 @@ class Nats(sunder.Database):
     nodes_min = 2
     expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
     sync_interval = sunder.option(
-        "how often NATS syncs its files; needs version 2.10 or later", "2m", "always"
+        "how often NATS syncs its files; needs version 2.10 or later", "2m", "always", varies=("always",)
     )
     replicas_min = sunder.option("fewest replicas that the maintenance gives the bucket", 5, varies=(1, 3))
     history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))
+
+    def problems(self):
+        if self.sync_interval != "2m" and not self.release:
+            yield "Debian's NATS 2.9 has no sync_interval: add --option release=FOLDER with a newer one"
 
     def command(self, node, nodes):
         return "nats-server --config nats.conf"
