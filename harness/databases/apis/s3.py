@@ -8,6 +8,7 @@ from typing import Literal, NotRequired, TypedDict
 import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError, ParamValidationError
+from botocore.handlers import add_expect_header
 
 import sunder
 
@@ -52,7 +53,10 @@ def connect(address, access_key, secret_key, timeout_seconds):
         response_checksum_validation="when_required",
     )
     keys = {"aws_access_key_id": access_key, "aws_secret_access_key": secret_key}
-    return SESSION.create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
+    driver = SESSION.create_client("s3", "us-east-1", endpoint_url=address, config=once, **keys)
+    # With `Expect: 100-continue`, a refused request keeps its body. Some servers then take the next request for this body.
+    driver.meta.events.unregister("before-call.s3", add_expect_header)
+    return driver
 
 
 @sunder.botocore_operations(
