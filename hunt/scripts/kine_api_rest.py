@@ -10,6 +10,8 @@ class KineRest(kine.Kine):
 
 
 class Client(EtcdApi):
+    delete_key = delete_range = revoke_lease = None  # kine says that it does not support them
+
     def send_message(self, service, method, **fields):
         for step in (*fields.get("success", ()), *fields.get("failure", ())):
             step.get("delete", {}).pop("prev_kv", None)
