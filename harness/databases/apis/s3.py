@@ -135,6 +135,8 @@ class S3Api(sunder.Client):
             )
             if code in CONFLICTS:
                 raise sunder.Definite(code) from None
+            if code == "NoSuchKey" and "IfMatch" in arguments:  # S3 may give either if a delete comes between
+                return {"error": "PreconditionFailed"}
             if status < 500 or code == "NotImplemented":
                 return {"error": code}
             raise
