@@ -32,6 +32,7 @@ from sunder.history.history import Malformed
 from sunder.history.shape import ClientMeta
 from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
+from sunder.nemeses.fault import SUPPORT_FAMILIES, Disruption
 from sunder.nemeses.schedule import Schedule, TimedOp
 from sunder.nemeses.target import LEADER, nodes_in
 from sunder.workloads.pass_through import PassThrough
@@ -306,11 +307,13 @@ class _CartMeta(_Meta, kw_only=True):
 
 def check_schedule(name: str, schedule: Schedule, test: Test) -> None:
     """Raises UsageError for the first operation or fault that cannot be run. `name` is the schedule's name in the message."""
-    workload, nodes = test.workload, test.nodes
+    workload = test.workload
     for i, op in enumerate(schedule.ops):
         if wrong := _wrong_operation(op, workload):
             raise UsageError(f"{name}: operation {i}: {wrong}")
     for i, fault in enumerate(schedule.faults):
+        only_serving = isinstance(fault.fault, Disruption) and fault.fault.family not in SUPPORT_FAMILIES
+        nodes = test.nodes if only_serving else test.all_nodes
         for node in nodes_in(fault.fault):
             if node not in nodes and (node != LEADER or test.world.deterministic):
                 raise UsageError(f"{name}: fault {i}: {refuse_unknown('node', node, nodes)}")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import socket
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,12 +16,18 @@ from containers import needs_compose
 from foreign_image import Tiny
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.reproduce.inputs import check_schedule
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.compose_run import ComposeContainers
 from sunder.harness.worlds.containers.foreign import ForeignContainers
 from sunder.harness.worlds.containers.roles import choose_roles
+from sunder.harness.worlds.nodes import names
+from sunder.nemeses.process import Kill, PowerLoss
+from sunder.nemeses.schedule import Schedule, TimedFault
 
 
 def read(folder: Path, text: str) -> Project:
@@ -138,6 +147,26 @@ def test_the_user_names_the_nodes() -> None:
         list_roles(project, "pg3=node")
     with pytest.raises(UsageError, match="write pg1=ROLE"):
         list_roles(project, "pg1")
+
+
+@needs_compose
+def test_a_schedule_with_faults_on_supporting_nodes_can_be_replayed(tmp_path: Path) -> None:
+    read(tmp_path, "services: {db: {image: db}, zookeeper: {image: zookeeper}}")
+    test = make_test(
+        resolve({"system": "etcd", "compose": str(tmp_path / "compose.yaml"), "roles": "db=node"})
+    )
+    check_schedule("run", Schedule(faults=(TimedFault(0, Kill(("zookeeper",))),)), test)
+    with pytest.raises(UsageError, match="unknown node 'zookeeper'"):
+        check_schedule("run", Schedule(faults=(TimedFault(0, PowerLoss(("zookeeper",))),)), test)
+
+
+def test_drivers_may_name_the_arguments_of_a_connection() -> None:
+    with closing(names.Loop()) as loop, socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        with names.resolving({"db": ["127.0.0.1"]}):
+            opening = loop.create_connection(protocol_factory=asyncio.Protocol, host="db", port=port)
+            loop.run_until_complete(opening)[0].close()
+        loop.run_until_complete(asyncio.sleep(0))
 
 
 @pytest.mark.parametrize(

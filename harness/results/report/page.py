@@ -271,9 +271,10 @@ def _software(environment: Mapping[str, Any]) -> str:
 
 def _nodes(header: Header) -> str:
     members = header.config.get("nodes")
-    spare = len(header.nodes) - members if isinstance(members, int) else 0
+    spare = len(header.serving) - members if isinstance(members, int) else 0
     more = f" ({spare} spare)" if spare > 0 else ""
-    return f"{len(header.nodes)}{more}" if header.nodes else "—"
+    more += f" and {len(header.supporting)} supporting" if header.supporting else ""
+    return f"{len(header.serving)}{more}" if header.nodes else "—"
 
 
 def _capital(text: str) -> str:

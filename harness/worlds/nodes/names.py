@@ -64,7 +64,9 @@ class Loop(uvloop.Loop):
     async def getaddrinfo(self, host: Any, *more: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         return await super().getaddrinfo(_look_up(host)[0], *more, **options)
 
-    async def create_connection(self, factory: Any, host: Any = None, *more: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+    async def create_connection(
+        self, protocol_factory: Any, host: Any = None, *more: Any, **options: Any
+    ) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         if options.get("ssl") and options.get("server_hostname") is None:
             options["server_hostname"] = host
-        return await super().create_connection(factory, _look_up(host)[0], *more, **options)
+        return await super().create_connection(protocol_factory, _look_up(host)[0], *more, **options)
