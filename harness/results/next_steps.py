@@ -73,9 +73,11 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
 def loading(recorded: Iterable[str]) -> str:
     """Returns the flags for a saved run's plugins that are not loaded, such as ` --plugin votes.py`.
 
-    `recorded` names the plugins that the run used.
+    `recorded` names the plugins that the run used. A stranger may have chosen these names, and `--plugin` also takes a
+    command or an image. So everything but a plain name becomes a placeholder.
     """
-    return "".join(f" --plugin {shlex.quote(name)}" for name in plugins.missing(recorded))
+    names = (name if re.fullmatch(r"[\w.+-]+", name) else "FILE" for name in plugins.missing(recorded))
+    return "".join(f" --plugin {shlex.quote(name)}" for name in names)
 
 
 def test_commands(test: object) -> Iterator[tuple[str, str]]:

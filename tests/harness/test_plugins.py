@@ -20,7 +20,7 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.database import Database
 from sunder.harness.results import run_folder
-from sunder.harness.results.next_steps import after_run
+from sunder.harness.results.next_steps import after_run, loading
 from sunder.workloads import WORKLOADS
 
 QUICK = ["--nemesis", "partition", "--nemesis-interval", "1s", "--time", "4s", "--seed", "1"]
@@ -165,6 +165,13 @@ def test_commands_for_a_saved_run_load_none_of_its_plugins(tmp_path: Path) -> No
     [replay, *_] = after_run("runs/latest", settings, ["evil/votes.py"], failed=False)
     assert replay.command == "sunder replay runs/latest"
     assert "the run used the plugin votes.py: add --plugin with your own copy" in replay.purpose
+
+
+def test_a_saved_run_cannot_put_a_command_or_an_image_into_a_suggestion() -> None:
+    assert (
+        loading(["image:evil", "sh -c reboot", "votes.py"])
+        == " --plugin FILE --plugin FILE --plugin votes.py"
+    )
 
 
 def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> None:
