@@ -91,10 +91,12 @@ def _prove(
     history: History, ran: list[tuple[Operation, Ended]], skipped: list[str], *, has_met_faults: bool
 ) -> Proof:
     name, succeeded = Commands.name, [str(op.key) for op, _ in ran if op.type == "ok"]
+    has_recovered = any(each.startswith(LAST) for each in succeeded)
     for op, ended in ran:
-        # Only a fault on its own container, or the end of the run, may keep a command from finishing.
+        # A fault on its own container may keep a driver from finishing. One that still ran long after the heal may have
+        # waited for a database that hangs, unless a later command has passed.
         is_excused = str(op.key).startswith(DRIVERS) and (
-            ended.stopped or ended.container in history.header.nodes
+            has_recovered if ended.stopped else ended.container in history.header.nodes
         )
         if op.type != "ok" and not is_excused:
             return mark_unmet(
