@@ -18,6 +18,7 @@ import msgspec
 
 from sunder.harness.campaign.outcomes.database import Commit
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.processes import child_environment
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs import apply
@@ -125,7 +126,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
                 self.build,
                 shell=True,
                 cwd=folder,
-                env=_environment(),
+                env=child_environment(_environment()),  # `sunder reap` then finds it after a kill
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -285,7 +286,8 @@ class Checkout:
 def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
     """Runs git in a folder, and returns its output. `text` is its input."""
     done = subprocess.run(
-        ["git", *words],
+        # An archive from a stranger may be a repository whose settings name a command as the monitor of its files.
+        ["git", "-c", "core.fsmonitor=", *words],
         cwd=folder,
         env=_environment(),
         check=check,

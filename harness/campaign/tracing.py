@@ -221,7 +221,15 @@ class Tracer:
             for cause, (run, _, _) in searched
             if run == small_runs.folder_of(run.parent, fingerprint) or not _is_simulated(run)
         ]
-        if before.matched or (own and all(cause.inherited for cause in own)):
+        # On real nodes, an old bug in one configuration says nothing about another one that was not compared.
+        compared = {finding.configuration for _, shape in searched for finding in shape.findings}
+        has_gaps = fingerprint not in self.explained and any(
+            each.fingerprint == fingerprint
+            and each.job not in self.simulated
+            and each.configuration not in compared
+            for each in self.findings
+        )
+        if not has_gaps and (before.matched or (own and all(cause.inherited for cause in own))):
             return Cause(inherited=True)
         return Cause(undecided=True)
 

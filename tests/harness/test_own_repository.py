@@ -14,9 +14,12 @@ from containers import node_image
 from test_bugs import Repository as Git
 
 from sunder.harness.campaign import versions
+from sunder.harness.campaign.outcomes.database import Finding
 from sunder.harness.campaign.repository import Checkout, Repository
-from sunder.harness.campaign.versions import Search
+from sunder.harness.campaign.tracing import Shape, Tracer
+from sunder.harness.campaign.versions import Cause, Search
 from sunder.harness.campaign.versions_on_nodes import VersionsOnNodes
+from sunder.harness.common import processes
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.judging import run_files
 
@@ -93,6 +96,16 @@ def test_a_branch_is_compared_with_main_by_the_rate_of_one_failure(
     assert found.is_inherited(run, base) is is_inherited
 
 
+def test_an_old_bug_excuses_no_configuration_that_was_not_compared(tmp_path: Path) -> None:
+    (tmp_path / run_files.SETTINGS).write_bytes(
+        msgspec.json.encode(encode_settings(resolve({"world": "docker"})))
+    )
+    old, other = (Finding(LOST, configuration, 1, "", None, None) for configuration in (1, 2))
+    searched = [(Cause(inherited=True), Shape(tmp_path, 1, [old]))]
+    assert Tracer([old], (), Search()).compare_with_main(LOST, searched).inherited
+    assert Tracer([old, other], (), Search()).compare_with_main(LOST, searched).undecided
+
+
 def test_a_commit_that_cannot_be_built_is_neither_good_nor_bad(
     git: Git, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +175,19 @@ def test_the_build_command_of_a_stranger_does_not_run(git: Git) -> None:
     assert "uses no code of" in refused(["campaign", "theirs.yaml"])
     assert "build: touch ran" in printed(["campaign", "theirs.yaml", "--compose", "c.yaml", "--dry-run"]).out
     assert not Path("ran").exists()
+
+
+def test_the_git_settings_of_a_stranger_run_no_command(git: Git) -> None:
+    Path("theirs.yaml").write_text("build: make\n")
+    git.commit("Add their file")
+    git.git("config", "core.fsmonitor", "touch ran; false")
+    assert "uses no code of" in refused(["campaign", "theirs.yaml", "--dry-run"])
+    assert not Path("ran").exists()
+
+
+def test_a_build_has_the_mark_by_which_reap_finds_it_after_a_kill(git: Git) -> None:
+    Repository(root=git.folder, build=f'printf %s "${processes.PARENT_VARIABLE}" >owner').run_build()
+    assert Path("owner").read_text() == processes.unique_id()
 
 
 def test_a_failed_build_says_why_and_leaves_no_summary_of_an_earlier_night(git: Git) -> None:

@@ -17,9 +17,9 @@ jobs:
       - run: pip install "git+$SUNDER" && sunder image
         env: {SUNDER: "${{ vars.SUNDER_REPOSITORY }}"}   # the address from which you cloned sunder
 
-      # The exit code 2 means that the time was too short to decide.
+      # The exit code 2 fails too. It means that too little was proved, for example because no write succeeds any more.
       - if: github.event_name == 'pull_request'
-        run: sunder campaign pull-request.yaml --plugin kv.py --since "origin/$GITHUB_BASE_REF" || [ $? = 2 ]
+        run: sunder campaign pull-request.yaml --plugin kv.py --since "origin/$GITHUB_BASE_REF"
 
       - if: github.event_name != 'pull_request'
         uses: actions/cache/restore@v4   # without the earlier nights, every bug looks new
