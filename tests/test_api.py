@@ -296,3 +296,9 @@ def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path
     )
     done = python("-c", script, at=tmp_path, PYTHONPATH="")
     assert done.stdout == f"Test {tmp_path}/sunder/sunder/__init__.py\n", done.stderr
+
+
+def test_pytest_can_import_a_clone_whose_name_is_no_identifier() -> None:
+    """In a folder such as `sunder-main`, pytest imports the topmost `__init__.py` as the module `__init__`."""
+    done = python("-c", "import __init__", at=Path(__file__).parents[1])
+    assert done.returncode == 0, done.stderr
