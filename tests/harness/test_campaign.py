@@ -527,6 +527,9 @@ def test_the_worst_job_decides_the_exit_code_of_a_night(tmp_path: Path, seen: li
     assert ("1 configuration proved nothing: see the unknown jobs" in message.text(whole)) == (
         Valid.UNKNOWN in seen and Valid.VALID not in seen
     )
+    listed = message.markdown(whole)
+    assert (f"* **Proved nothing** ({jobs(1)[0].label}): it is unknown" in listed) == bool(whole.undecided)
+    assert (f"* **Did not run** ({jobs(1)[0].label})" in listed) == (not seen)
 
 
 @pytest.mark.parametrize(

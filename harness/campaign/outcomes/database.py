@@ -457,6 +457,15 @@ class Outcomes:
         where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
+    def explain_unknown_jobs(self, night: Night) -> dict[str, str]:
+        """Maps the label of each configuration with unknown jobs to the message of the one with the lowest seed."""
+        # With min(), SQLite takes the other columns from the row with the minimum.
+        rows = self._ask(
+            "SELECT label, message, min(seed) FROM job WHERE night = ? AND verdict = 'unknown' GROUP BY 1",
+            night.id,
+        )
+        return {label: message for label, message, _ in rows}
+
     def find_simulated_jobs(self, night: Night) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""
         where = "night = ? AND world = 'sim' AND verdict != 'harness-error' AND mutant IS NULL"

@@ -15,6 +15,9 @@ from sunder.history.limits import printable
 NAMED_MAX = 3
 """The maximum number of bugs that one sentence names."""
 
+LISTED_MAX = 20
+"""The Markdown lists at most this many configurations that proved nothing, and as many that did not run."""
+
 TITLE_MAX = 60
 TEXT_MAX = 1_900
 """The maximum length of the message. Some chat services reject more than 2,000 characters."""
@@ -108,16 +111,20 @@ def origin(entry: Entry) -> str:
 
 
 def markdown(s: Summary) -> str:
-    """Returns the message and the open bugs as Markdown, for the summary of a CI job."""
+    """Returns the message, the open bugs and the untested configurations as Markdown, for the summary of a CI job."""
     lines = [f"# {literal(state(s))}", "", literal(" ".join(filter(None, (bugs(s), rest(s))))), ""]
     for entry in s.entries:
         about = literal(f"({origin(entry)}): {entry.bug.message}")
         lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")
+    for label in s.undecided[:LISTED_MAX]:
+        reason = cut(s.unknown_reasons.get(label, ""), TEXT_MAX)
+        lines.append(f"* **Proved nothing** {literal(f'({label}): {reason}')}")
+    lines += [f"* **Did not run** {literal(f'({label})')}" for label in s.not_run[:LISTED_MAX]]
     if s.never:
         lines += [
-            *([""] if s.entries else []),
+            *([""] if lines[-1] else []),
             f"Never happened in this night: {literal('; '.join(s.never))}.",
         ]
     return "\n".join(lines).rstrip() + "\n"

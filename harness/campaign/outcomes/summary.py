@@ -94,6 +94,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
+    unknown_reasons: Mapping[str, str] = MappingProxyType({})
+    """For each configuration with unknown jobs, why one of them is unknown."""
     situations: Mapping[str, bool] = MappingProxyType({})
     """The situations that should occur at least once in a night, and whether each did (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
@@ -268,6 +270,7 @@ def summarise(
         untested=untested,
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
+        unknown_reasons=outcomes.explain_unknown_jobs(night),
         situations=outcomes.list_situations(night),
         settings=settings,
     )
