@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
-from sunder.checkers.health.faults import family_of, find_strike
+from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
 from sunder.checkers.verdict import (
     Anomaly,
     Step,
@@ -111,6 +111,7 @@ class Availability:
         untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
         little = (
             untested
+            or _struck_too_late(history)
             or _too_little(by_phase, during, after, faults=bool(windows))
             or _unread(history, served)
             or _unchosen(history)
@@ -176,6 +177,17 @@ def _explain_untested(*, worked: bool, read: bool, ended: bool) -> str:
     if not read:
         return "no key was read after the heal"
     return "" if ended else "the history ends during the final reads"
+
+
+def _struck_too_late(history: History) -> str:
+    """Says that every fault came after the clients had stopped. The machine is then to blame, and not the database."""
+    faults = [op for op in history.nemesis if op.type == "ok" and not op.invoke.meta.get("heal")]
+    reasons = [explain_lateness(history, op) for op in faults]
+    if not (reasons and all(reasons)):
+        return ""
+    _, struck_ns = find_strike(history, faults[0]) or (0, faults[0].invoke.time)
+    seconds = (struck_ns - faults[0].invoke.time) / 1e9
+    return f"nothing was tested, because the first fault took {seconds:.1f} s to inject, and {reasons[0]}"
 
 
 def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:

@@ -244,7 +244,7 @@ def faults_without_effect(history: History) -> dict[int, str]:
             why := _why_no_effect(op, evidence(op), after.get(op.index), is_written=is_written)
             or _explain_bypass(history, position)
             or _without_clients(history, position)
-            or _too_late(history, op)
+            or explain_lateness(history, op)
         )
     }
 
@@ -263,7 +263,7 @@ def _without_clients(history: History, position: int) -> str:
     return "" if is_used else f"no client used {', '.join(_nodes(fault))} during this time"
 
 
-def _too_late(history: History, fault: Operation) -> str:
+def explain_lateness(history: History, fault: Operation) -> str:
     """Says that a fault was delayed until no client sent operations any more. Only real nodes delay faults much."""
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():

@@ -7,6 +7,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
+from sunder.checkers.health.availability import Availability
 from sunder.checkers.health.faults import HEAL_OF, Faults
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.history.history import History
@@ -244,6 +245,24 @@ def test_a_fault_that_strikes_after_the_clients_have_stopped_does_not_count() ->
     assert "only after the clients had stopped" in timed(paused.replace("CLIENT", ""), time="0s")
     assert not timed(paused.replace("CLIENT", "0 invoke get key=x"), time="0s")
     assert not timed(paused.replace("CLIENT", ""), time="1s")
+
+
+def test_a_late_fault_is_not_blamed_on_the_database() -> None:
+    text = """
+        0 invoke get key=x
+        0 ok     get 1 key=x
+        nemesis invoke pause {"nodes":["n1"]} family=pause
+        nemesis ok     pause {"verified":true}
+        nemesis info phase heal
+        reader invoke get key=x final=true
+        reader ok     get 1 key=x final=true
+    """
+    late, punctual = (
+        Availability().check(parse(text, Header(world="docker", config={"time": time}))).reason
+        for time in ("0s", "1s")
+    )
+    assert "to inject, and it struck only after the clients had stopped: make the run longer" in late
+    assert "no operation succeeded while a fault was active" in punctual
 
 
 def test_a_change_of_members_needs_the_word_of_the_database() -> None:
