@@ -160,7 +160,10 @@ def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anoma
     else:
         burst = " beside ".join(each.method for each in seen.case.burst) or "these calls"
         kind, message = "no-serial-order", f"No serial order explains {burst}: {call} {contrast}"
-    table = _tabulate(seen.case, answers, nearest.run, nearest.differences, "in the nearest serial order")
+    reads = "at the end" if nearest.is_later else "then"
+    table = _tabulate(
+        seen.case, answers, nearest.run, nearest.differences, "in the nearest serial order", reads=reads
+    )
     return msgspec.structs.replace(
         anomaly(kind, tested.op.key, message, steps, obligation="api"), table=table
     )
@@ -207,21 +210,25 @@ def _measure(case: Case, leaf: Leaf) -> int:
 
 
 def _tabulate(
-    case: Case, answers: Answers, other: SerialRun, differing: Sequence[Leaf], title: str
+    case: Case,
+    answers: Answers,
+    other: SerialRun,
+    differing: Sequence[Leaf],
+    title: str,
+    *,
+    reads: str = "then",
 ) -> tuple[tuple[str, ...], ...]:
-    """Returns a row for each call, in the order of the other run. Reads that agree are left out."""
+    """Returns a row for each call, in the order of the other run. Reads that agree are left out.
+
+    `reads` says when the reads of the case were made.
+    """
     rows: list[tuple[str, ...]] = [("", "call", "answer", f"answer {title}")]
     absent = [i for i in answers if i not in other.answers and i in case.in_burst]
     for i in sorted([*other.order, *absent], key=lambda i: i in case.in_reads):
         is_wrong = any(leaf.call == i for leaf in differing)
         if i in answers and (is_wrong or i not in case.in_reads):
-            part = (
-                "at once"
-                if i in case.in_burst
-                else "then"
-                if i in case.in_reads or len(rows) > 1
-                else "first"
-            )
+            before = "then" if len(rows) > 1 else "first"
+            part = "at once" if i in case.in_burst else reads if i in case.in_reads else before
             theirs = _describe(other.answers.get(i)) if is_wrong or answers[i].type != "ok" else "the same"
             cells = (part, f"{case.calls[i]} on {answers[i].node}", _describe(answers[i]), theirs)
             rows.append(tuple(map(readable, cells)))

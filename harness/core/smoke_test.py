@@ -41,6 +41,8 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
     _ok(tell, "all nodes are ready", began)
     if not _has_formed(tell, cluster.formation.first, began):
         return []
+    if world.nodes[1:] and not (cluster.formation.first and cluster.formation.first.saw):
+        tell(True, "clients connect; not checked whether the nodes share their data (if not, use --nodes 1)")
     if leader := cluster.leader_name:
         tell(True, f"{leader} leads")
     node = leader or world.nodes[0]  # other nodes may refuse writes

@@ -196,7 +196,8 @@ def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_databas
 
 def test_a_read_that_changes_after_a_restart_is_invalid(run: Any) -> None:
     result = run("forgets", faults=KILL)
-    assert "changed" in {each.kind for each in result.anomalies}
+    changed = next(each for each in result.anomalies if each.kind == "changed")
+    assert changed.table[-1][0] == "at the end"
 
 
 def test_a_read_that_is_refused_after_a_restart_is_not_valid(run: Any) -> None:
