@@ -185,9 +185,11 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
         if needs_real_nodes(found):
             values["world"] = "docker"
         values["nemesis_interval"] = found.nemesis_interval_seconds
+        excluded = found.refused_faults()
         if found.nodes_max:
             values["nodes"] = min(found.nodes_max, Settings().nodes)
-        excluded = found.refused_faults()
+        if found.nodes_max == 1:  # it has no links
+            excluded = (*excluded, "partition")
     if preset is not None:
         must_exist("preset", preset)
         own = read(PRESETS[preset].settings, f"the preset {preset}")

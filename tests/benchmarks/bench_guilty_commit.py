@@ -31,6 +31,17 @@ settings:
 
 CLOCKS = "  - faults: [{at: 2s, fault: skew, offsets: {n1: -60s}, for: 4s}]\n"
 
+IN_COMPOSE = """
+build: make
+budget: 40m
+workers: 2
+defaults: {system: compose, workload: register, time: 7s, rate: 15, concurrency: 3, keys: 5}
+seeds: 1 new
+settings:
+  - faults: [{at: 2s, fault: skew, offsets: {kv1: -60s}, for: 4s}]
+"""
+"""The nodes come from the compose file, and the search starts from the shrunk run."""
+
 NO_FSYNC = ("Write faster", "server/disk.go", "\t\tmust(disk.file.Sync())\n", "")
 WALL_CLOCK = (
     ("Use the time", "server/nodes.go", "var client =", "var now = time.Now\nvar client ="),
@@ -89,6 +100,13 @@ def night(folder: Path, before: int) -> bool:
     return project.campaign() == (1, [guilty])
 
 
+def night_in_compose(folder: Path) -> bool:
+    project = Project(folder, IN_COMPOSE)
+    _, guilty = (project.change(*change) for change in WALL_CLOCK)
+    project.change_harmlessly(1)
+    return project.campaign() == (1, [guilty])
+
+
 def pull_request(folder: Path, *, is_harmless: bool, main_has_bug: bool) -> bool:
     project = Project(folder, CAMPAIGN + CLOCKS * main_has_bug)
     for change in WALL_CLOCK * main_has_bug:
@@ -106,6 +124,7 @@ SCENES = {
     "night-1": lambda folder: night(folder, before=6),
     "night-2": lambda folder: night(folder, before=2),
     "night-3": lambda folder: night(folder, before=9),
+    "compose": night_in_compose,
     "guilty": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=False),
     "harmless": lambda folder: pull_request(folder, is_harmless=True, main_has_bug=False),
     "guilty-on-a-bug": lambda folder: pull_request(folder, is_harmless=False, main_has_bug=True),

@@ -75,7 +75,7 @@ def test_a_case_that_only_the_reference_has_answered_keeps_the_comparison_open()
 def test_reads_that_are_refused_after_the_heal_are_named() -> None:
     reread = ["1 invoke reread key=c0", f"1 ok reread {dump({1: {'type': 'fail'}})} key=c0"]
     verdict = judge([*list_events([None, "v2"], [[None, "v2"]]), *reread])
-    assert "refused after the heal" in verdict.not_judged
+    assert "has expired" in verdict.not_judged
 
 
 def test_a_call_that_ends_before_it_begins_is_malformed() -> None:

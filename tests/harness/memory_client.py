@@ -44,10 +44,10 @@ def acquire(key):
 OPERATIONS = {
     "read": lambda key: values.get(key),  # noqa: PLW0108  the argument needs its name
     "write": write,
-    "cas": lambda key, old, new: values.get(key) == old and write(key, new),
+    "cas": lambda key, old, new: values.get(key) == old and not write(key, new),
     "add": lambda key, amount: write(key, values.get(key, 0) + amount),
     "txn": txn,
-    "insert": lambda key, value: key not in values and write(key, value),
+    "insert": lambda key, value: key not in values and not write(key, value),
     "transfer": transfer,
     "balances": lambda accounts: {each: money[each] for each in accounts},
     "enqueue": lambda key, message: lists[key].append(message),

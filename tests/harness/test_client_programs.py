@@ -16,6 +16,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from commands import ROOT, environment, refused
 from containers import needs_compose, node_image
@@ -29,6 +30,7 @@ from sunder.harness.core import smoke_test
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.properties import properties_of
+from sunder.harness.worlds.client_programs.protocol import Answer, interpret
 from sunder.harness.worlds.containers.engine import RUN_LABEL, new_run
 from sunder.harness.worlds.containers.image import with_packages
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses, Surroundings
@@ -128,6 +130,11 @@ def test_an_answer_without_a_value(answer: Any, raised: Any, message: str, tmp_p
             await read(connection, answer)
 
     play(scene, tmp_path)
+
+
+def test_a_conditional_write_must_say_whether_it_has_written() -> None:
+    with pytest.raises(sunder.UsageError, match="answer true or false"):
+        interpret("cas", msgspec.convert({"id": 1, "type": "ok"}, Answer))
 
 
 def test_another_process_replaces_one_that_has_crashed(tmp_path: Path) -> None:

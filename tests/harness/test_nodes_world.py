@@ -23,6 +23,7 @@ class Nowhere:
     """A provider of nodes that has no machines. It is enough for a world that never starts."""
 
     other_logs: ClassVar[tuple[str, ...]] = ()
+    names: ClassVar[dict[str, list[str]]] = {}
 
     async def check(self, nodes: object) -> None:
         pass

@@ -469,7 +469,8 @@ def test_one_method_can_perform_all_operations() -> None:
 
 def test_a_client_in_the_main_script_needs_its_own_file_only_for_faults_on_clients() -> None:
     class Unprovided(sunder.RealWorld):
-        def provide(self, test: sunder.Test, folder: Path) -> Any: ...
+        def provide(self, test: sunder.Test, folder: Path) -> Any:
+            return SimpleNamespace(stays_reachable=False)
 
     database = database_of(type("Client", (Dictionary,), {"__module__": "__main__"}))()
     sunder.Cluster.open(make_test(database, world=Unprovided()))

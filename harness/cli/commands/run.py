@@ -42,7 +42,7 @@ from sunder.harness.results.wording import count
 from sunder.history.history import History
 
 GROUPS = {
-    "What to test": "system options client plugins workload checkers waive vary preset mutant",
+    "What to test": "system options client plugin_names workload checkers waive vary preset mutant",
     "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",

@@ -197,6 +197,14 @@ def interpret(method: str, answer: Answer) -> Any:
             raise UsageError(
                 f"the client answered `{method}` with both `ok` and the error {error!r}: answer `fail` or `info`, and {PAGE}"
             )
+        case Answer(value=None) if method in (
+            "cas",
+            "insert",
+            "transfer",
+        ):  # Go's `omitempty` leaves out false
+            raise UsageError(
+                f"the client answered `{method}` without a value: answer true or false, and {PAGE}"
+            )
         case Answer(siblings=list() as values):
             return Siblings(values, answer.context)
         case Answer(position=int(position)) if method == "stream" and isinstance(answer.value or [], list):
