@@ -303,7 +303,7 @@ def go_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not shutil.which("go"):
         pytest.skip("no Go here: apt-get install golang")
     built = tmp_path_factory.mktemp("go") / "client"
-    variables = {**os.environ, "CGO_ENABLED": "0", "GOCACHE": os.environ.get("GOCACHE", f"{built}-cache")}
+    variables = {**os.environ, "CGO_ENABLED": "0"}
     subprocess.run(["go", "build", "-o", built, EXAMPLES / "client.go"], env=variables, check=True)
     return built
 

@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -85,7 +86,10 @@ class ContainerPrograms(Launcher):
             execution, connection = attach_command(client, container.id, command)
             program = _Program(connection, self._surroundings)
             program.await_hello()
-            program.pid = client.api.exec_inspect(execution)["Pid"]
+            # The program may speak before the engine has noted its PID.
+            while not (found := client.api.exec_inspect(execution))["Pid"] and found["Running"]:
+                time.sleep(0.01)
+            program.pid = found["Pid"]
         return program
 
     def _find_container(self) -> Any:
