@@ -67,8 +67,12 @@ class Programs:
         """
         database = self.database
         if node in self.cluster.test.supporting_nodes:  # the class of the database does not describe it
-            limits = {"start_seconds": database.start_seconds, "restart_seconds": database.restart_seconds}
-            return Program(port=0, ready=connection_problem, **limits)
+            return Program(
+                port=0,
+                ready=connection_problem,
+                start_seconds=database.start_seconds,
+                restart_seconds=database.restart_seconds,
+            )
         nodes = tuple(Node(name, address, database.client_port) for name, address in addresses.items())
         own = next(each for each in nodes if each.name == node)
         files, trees = self._call(self._files, own, nodes)
