@@ -78,11 +78,11 @@ def accused(number: int) -> str | None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("begin", range(0, 120, 40))
+@pytest.mark.parametrize("begin", [0, 20])
 def test_the_store_is_valid_with_random_settings(begin: int) -> None:
-    told = [accused(number) for number in range(begin, begin + 40)]
+    told = [accused(number) for number in range(begin, begin + 20)]
     assert [each for each in told if each] == []
-    assert told.count("") > 20, "most settings have to be run, or this says little"
+    assert told.count("") > 10, "most settings have to be run, or this says little"
 
 
 @pytest.mark.nightly

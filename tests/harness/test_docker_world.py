@@ -302,7 +302,7 @@ def test_a_container_that_another_program_ended_is_named(tmp_path: Any) -> None:
     async def play() -> None:
         await world.start()
         address = inside(world, "n2").address
-        running = docker.from_env().containers.list()
+        running = docker.from_env().containers.list(ignore_removed=True)
         [container] = [each for each in running if address in str(each.attrs["NetworkSettings"])]
         container.kill()
         await world.absent()  # notices that the shell in the container has ended
