@@ -11,6 +11,7 @@ import msgspec
 
 from sunder.history import compiled
 from sunder.history.op import MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
+from sunder.history.timeline import Timeline
 
 if TYPE_CHECKING:
     from sunder.history.columns import Columns
@@ -111,6 +112,12 @@ class History:
     read_by_kernels = False
     """Whether compiled kernels have read the file. If so, all operations of clients are valid."""
 
+    is_excerpt = False
+    """Whether most operations of clients were left out. If so, only `timeline` can count them."""
+
+    complete_ranges: Sequence[tuple[int, int]] = ()
+    """The first and last index of each stretch around an anomaly in which an excerpt has every operation."""
+
     def __init__(self, header: Header, events: Iterable[Op], *, torn: str = "") -> None:
         self.header = header
         """The settings of the run, and what the system guarantees."""
@@ -142,6 +149,11 @@ class History:
     def client(self) -> tuple[Operation, ...]:
         """The clients' operations."""
         return tuple(o for o in self.operations if o.process not in (NEMESIS, PROBE))
+
+    @cached_property
+    def timeline(self) -> Timeline:
+        """The clients' operations of the whole run at a coarse grain. Nested operations are left out."""
+        return Timeline(o for o in self.client if o.parent is None)
 
     @cached_property
     def harness_operations(self) -> tuple[Operation, ...]:

@@ -1,0 +1,128 @@
+"""A whole run at a coarse grain, in bounded memory: the outcomes and latencies of each node's operations over time."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from operator import add
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from sunder.history.history import Operation
+
+BINS_MAX = 1024
+WIDTH_NS_MIN = 125_000_000
+NODES_MAX = 64
+"""Operations of further nodes count as those of the node None."""
+
+EDGES_NS = tuple(round(1_000 * 2 ** (step / 8)) for step in range(28 * 8))
+"""The edges between the buckets of latencies, from 1 µs to 4 minutes. Each is 9 % above the one before it."""
+
+_FAIL, _INFO = -2, -1
+_EMPTY = array("I", [0] * (len(EDGES_NS) + 3))
+"""The counts of one node in one bin: successful operations for each bucket of latency, then `fail`, then `info`."""
+
+
+class Tally(NamedTuple):
+    """The operations of some nodes in some period."""
+
+    latencies: tuple[int, ...]
+    """The number of successful operations in each bucket. Bucket i ends before EDGES_NS[i]."""
+    fail: int
+    info: int
+
+    @property
+    def ok(self) -> int:
+        return sum(self.latencies)
+
+    @property
+    def total(self) -> int:
+        return self.ok + self.fail + self.info
+
+    def latency_ns(self, quantile: float) -> int | None:
+        """Returns a quantile of the successful operations' latencies, rounded down by at most 9 %, or None if there are none."""
+        below = [*accumulate(self.latencies)]
+        if not below[-1]:
+            return None
+        bucket = bisect_left(below, max(1, quantile * below[-1]))
+        return EDGES_NS[bucket - 1] if bucket else 0
+
+
+class Timeline:
+    """Counts operations by node and by the time at which they ended. The bins double their width as the run grows.
+
+    The result depends only on the operations, and not on their order or on how they were split into batches.
+
+    >>> from sunder.history.history import Operation
+    >>> from sunder.history.op import Op
+    >>> put = Op(0, "invoke", "put", node="n1")
+    >>> timeline = Timeline([Operation(put, Op(0, "ok", "put", time=2_048_000)), Operation(put)])
+    >>> whole = timeline.tally()
+    >>> timeline.nodes, whole.ok, whole.info, whole.latency_ns(0.5)
+    (['n1'], 1, 1, 2048000)
+    """
+
+    def __init__(self, operations: Iterable[Operation] = ()) -> None:
+        self.width_ns = WIDTH_NS_MIN
+        """Bin i begins at i * width_ns."""
+        self.bins = range(0)
+        """The bins from the first operation to the last. There are at most BINS_MAX."""
+        self._counts: dict[str | None, dict[int, array[int]]] = {}
+        self.extend(operations)
+
+    def extend(self, operations: Iterable[Operation]) -> None:
+        """Counts these operations of clients. An operation that never completed counts as `info` at its start."""
+        counts, width_ns = self._counts, self.width_ns
+        for operation in operations:
+            invoke = operation.invoke
+            done = operation.complete or invoke
+            try:
+                row = counts[invoke.node][done.time // width_ns]
+            except KeyError:
+                row, width_ns = self._row(invoke.node, done.time), self.width_ns
+            if done.type == "ok":
+                row[bisect_right(EDGES_NS, done.time - invoke.time)] += 1
+            else:
+                row[_FAIL if done.type == "fail" else _INFO] += 1
+
+    @property
+    def nodes(self) -> list[str | None]:
+        """The nodes that got operations, sorted. None stands for operations that name no node."""
+        return sorted(self._counts, key=lambda node: (node is None, node))
+
+    def tally(self, nodes: Iterable[str | None] | None = None, bins: Iterable[int] | None = None) -> Tally:
+        """Returns the sum of these nodes' operations in these bins. The defaults are all nodes and all bins."""
+        rows = [
+            *self._rows(self._counts if nodes is None else nodes, [*(self.bins if bins is None else bins)])
+        ]
+        *latencies, fail, info = rows[0] if len(rows) == 1 else map(sum, zip(_EMPTY, *rows, strict=True))
+        return Tally(tuple(latencies), fail, info)
+
+    def _rows(self, nodes: Iterable[str | None], bins: list[int]) -> Iterator[array[int]]:
+        for node in nodes:
+            rows = self._counts.get(node, {})
+            yield from (rows[at] for at in bins if at in rows)
+
+    def _row(self, node: str | None, time_ns: int) -> array[int]:
+        """Returns the counts of a node at a time. Widens the bins until they reach this time."""
+        while True:
+            at = time_ns // self.width_ns
+            first, last = (min(at, self.bins[0]), max(at, self.bins[-1])) if self.bins else (at, at)
+            if last - first < BINS_MAX:
+                break
+            self._double()
+        self.bins = range(first, last + 1)
+        if node not in self._counts and len(self._counts) >= NODES_MAX:
+            node = None
+        return self._counts.setdefault(node, {}).setdefault(at, _EMPTY[:])
+
+    def _double(self) -> None:
+        self.width_ns *= 2
+        self.bins = range(self.bins[0] // 2, self.bins[-1] // 2 + 1)
+        for node, rows in self._counts.items():
+            merged: dict[int, array[int]] = {}
+            for at, row in rows.items():
+                merged[at // 2] = array("I", map(add, merged[at // 2], row)) if at // 2 in merged else row
+            self._counts[node] = merged
