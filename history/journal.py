@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from mmap import PROT_READ, mmap
 from pathlib import Path
 from typing import BinaryIO
@@ -41,7 +41,10 @@ class MemoryJournal:
         self._write(self._encode([header]))
 
     def append(self, op: Op) -> None:
-        self._write(self._encode([op]))
+        self.extend([op])
+
+    def extend(self, ops: Sequence[Op]) -> None:
+        self._write(self._encode(ops))
 
     def close(self) -> None:
         """Does nothing, because the journal is in memory."""
