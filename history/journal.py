@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import builtins
+import io
 import os
+import threading  # noqa: TID251  only runs on real nodes start a thread
 from array import array
 from collections.abc import Callable, Iterator, Sequence
 from mmap import PROT_READ, mmap
@@ -12,13 +15,16 @@ from typing import BinaryIO
 import msgspec
 
 from sunder.history import compiled
+from sunder.history.blocks import GZIP, Blocks, compress
 from sunder.history.history import History, Malformed, match_events
 from sunder.history.limits import (
     COMPRESSED,
+    HISTORY_BYTES_MAX,
     describe_other_version,
     printable,
     read_limited,
     regular,
+    size,
     unpack_body,
     unreadable,
 )
@@ -32,35 +38,51 @@ MAPPED_BYTES_MIN = 1024 * 1024
 """Files larger than this are memory-mapped."""
 
 
+BLOCK_NS = 400_000_000
+BLOCK_BYTES = 256 * 1024
+"""A block is written when its events span this time, or have this size."""
+
+
 class MemoryJournal:
     """Keeps the journal in memory."""
 
+    is_cut = False
+    """Whether the disk was full, so that the file lacks events."""
+
     def __init__(self, header: Header) -> None:
         self._encode = msgspec.json.Encoder().encode_lines
-        self._kept: bytearray = bytearray()
-        self._write(self._encode([header]))
+        self._lines = bytearray(self._encode([header]))
+        self.listener: Callable[[Sequence[Op]], None] | None = None
+        """Receives all events that are appended."""
 
     def append(self, op: Op) -> None:
         self.extend([op])
 
     def extend(self, ops: Sequence[Op]) -> None:
-        self._write(self._encode(ops))
+        if ops:
+            self._add(self._encode(ops), ops[-1].time)
+        if self.listener is not None:
+            self.listener(ops)
 
-    def close(self) -> None:
+    def flush(self) -> None:
         """Does nothing, because the journal is in memory."""
 
-    def bytes(self) -> bytes:
-        """Returns the whole journal."""
-        return bytes(self._kept)
+    def close(self) -> None:
+        self.flush()
 
-    def _write(self, lines: bytes) -> None:
-        self._kept += lines
+    def bytes(self) -> bytes:
+        """Returns the whole journal, as plain text."""
+        return bytes(self._lines)
+
+    def _add(self, lines: builtins.bytes, time_ns: int) -> None:
+        self._lines += lines
 
 
 class Journal(MemoryJournal):
-    """Appends events to a new file. Each event is written immediately, so it survives if the harness is killed. The
-    file is not synced, so its end may be lost in a power failure. Raises FileExistsError instead of overwriting a
-    file.
+    """Appends events to a new compressed file (history/blocks.py). Raises FileExistsError instead of overwriting a file.
+
+    Each event is written within a second, so all earlier ones survive if the harness is killed. In a simulation, this is
+    a simulated second, so that equal runs have equal files. The file is not synced, so a power failure may lose more.
 
     If the disk is full, the remaining events stay in memory, so that the run can still be judged.
     """
@@ -71,24 +93,56 @@ class Journal(MemoryJournal):
             self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o644
         )
         super().__init__(header)
+        self._unwritten = bytearray()
+        self._turn = threading.RLock()
+        self._closed = threading.Event()
+        self._is_watched = bool(header.simulated)
+        self._due_ns = BLOCK_NS
+        self.flush()
+
+    def flush(self) -> None:
+        """Writes all events to the file."""
+        with self._turn:
+            block = compress(bytes(self._lines)) if self._lines else b""
+            self._lines.clear()
+            # If the disk is almost full, `os.write` may write only a part of the data. In this case, the next attempt
+            # raises the error.
+            while block and not self.is_cut:
+                try:
+                    block = block[os.write(self._fd, block) :]
+                except OSError:
+                    self.is_cut = True
+            self._unwritten += block
 
     def close(self) -> None:
-        if self._fd >= 0:
-            os.close(self._fd)
-            self._fd = -1
+        with self._turn:
+            if not self._closed.is_set():
+                self._closed.set()
+                self.flush()
+                os.close(self._fd)
+                self._fd = -1
 
     def bytes(self) -> bytes:
-        return self.path.read_bytes() + self._kept
+        with self._turn:
+            return _unpack(io.BytesIO(self.path.read_bytes() + self._unwritten))[0] + self._lines
 
-    def _write(self, lines: bytes) -> None:
-        # If the disk is almost full, `os.write` may write only a part of the data. In this case, the next attempt
-        # raises the error.
-        while lines and not self._kept:
-            try:
-                lines = lines[os.write(self._fd, lines) :]
-            except OSError:
-                break
-        self._kept += lines
+    def _add(self, lines: builtins.bytes, time_ns: int) -> None:
+        with self._turn:
+            self._lines += lines
+            if time_ns >= self._due_ns or len(self._lines) >= BLOCK_BYTES:
+                self._due_ns = time_ns + BLOCK_NS
+                self.flush()
+        if not self._is_watched:
+            self._is_watched = True
+            threading.Thread(target=self._flush_regularly, name="journal", daemon=True).start()
+
+    def _flush_regularly(self) -> None:
+        """Writes the last events even if no further one follows, for example because a client blocks the event loop."""
+        seen_ns = -1
+        while not self._closed.wait(BLOCK_NS / 1e9):
+            if seen_ns == self._due_ns:
+                self.flush()
+            seen_ns = self._due_ns
 
 
 class _Kind(msgspec.Struct):
@@ -114,34 +168,59 @@ def read_journal(source: str | Path | bytes, progress: Progress = lambda share: 
     """
     name = "the given bytes" if isinstance(source, bytes) else printable(str(source))
     try:
-        header, begin, text = _open_journal(source)
-        return _history(header, text, begin, progress)
+        text, is_cut = _open_journal(source)
+        first = text[: text.find(b"\n", 0, HEADER_BYTES_MAX + 1) + 1 or HEADER_BYTES_MAX + 1]
+        history = _history(decode_header(first), text, len(first), progress)
+        if is_cut and not history.torn:
+            history.torn = describe_cut(len(history), 0)
+        return history
     except Malformed as problem:
         raise Malformed(f"{name}: {problem}") from None
 
 
-def _open_journal(source: str | Path | bytes) -> tuple[Header, int, bytes | mmap]:
-    """Returns the journal's header, the position after the header, and the whole journal."""
+def read_text(path: Path) -> bytes:
+    """Returns a journal as plain text. Raises Malformed if it cannot be read."""
+    try:
+        return _open_journal(path)[0][:]
+    except Malformed as problem:
+        raise Malformed(f"{printable(str(path))}: {problem}") from None
+
+
+def _open_journal(source: str | Path | bytes) -> tuple[bytes | mmap, bool]:
+    """Returns the text of a journal, and whether it ends inside a compressed block."""
     if isinstance(source, bytes):
-        source = unpack_body(source)
-        first = source[: source.find(b"\n") + 1] or source
-        return _header(first), len(first), source
+        return _unpack(io.BytesIO(source)) if source.startswith(GZIP) else (unpack_body(source), False)
     path = Path(source)
     if path.is_dir():
-        inside = path / "history.jsonl"
-        hint = f"use {inside}" if inside.is_file() else "use a history.jsonl"
-        raise Malformed(f"this is a directory; {hint} instead")
+        inside = [*sorted(path.glob("history.jsonl*")), "a history.jsonl.gz"]
+        raise Malformed(f"this is a directory; use {inside[0]} instead")
     try:
         with regular(path) as file:
-            first = file.readline(HEADER_BYTES_MAX + 1)
-            if first.startswith(COMPRESSED):
-                return _open_journal(read_limited(path))
-            return _header(first), len(first), _map_file(file) or first + file.read()
+            begin = file.read(8)
+            file.seek(0)
+            if begin.startswith(GZIP):
+                return _unpack(file)
+            return read_limited(path) if begin.startswith(COMPRESSED) else _map_file(
+                file
+            ) or file.read(), False
     except (OSError, ValueError) as problem:
         raise unreadable(problem) from None
 
 
-def _header(line: bytes) -> Header:
+def _unpack(file: BinaryIO) -> tuple[bytes, bool]:
+    blocks, text = Blocks(file, is_compressed=True), io.BytesIO()
+    while text.write(blocks.read()):
+        if text.tell() > HISTORY_BYTES_MAX:
+            raise Malformed(
+                f"the file has more than {size(HISTORY_BYTES_MAX)}, which is the limit; split it into parts"
+            )
+    if not text.tell():
+        raise Malformed("the compressed file is damaged (it has no text); get another copy")
+    return text.getvalue(), blocks.border is None
+
+
+def decode_header(line: bytes) -> Header:
+    """Reads the first line of a journal. Raises Malformed if it is no header of this version."""
     reason = f"line 1 is not a header with the format {FORMAT!r} and the version {VERSION}"
     line = line.removeprefix(BOM)
     try:
@@ -152,7 +231,7 @@ def _header(line: bytes) -> Header:
             raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:
         reason = f"line 1: {describe_decoding_error(problem)}" if line.strip() else "line 1 is empty"
-    raise Malformed(f"this is not a history written by sunder ({reason}); use the history.jsonl of a run")
+    raise Malformed(f"this is not a history written by sunder ({reason}); use the history.jsonl.gz of a run")
 
 
 def _map_file(file: BinaryIO) -> mmap | None:
@@ -174,16 +253,22 @@ def _history(header: Header, text: bytes | mmap, begin: int, progress: Progress)
     end = len(text)
     if end > begin and text[end - 1 : end] != b"\n":
         last = text.rfind(b"\n") + 1
-        if not _is_event(text[last:]):  # keep a complete last event, even if its line break is missing
+        if not is_event(text[last:]):  # keep a complete last event, even if its line break is missing
             end = last
     large = compiled.worthwhile_for(text, begin)
     history = read_events(header, text, begin, end, progress, large=large)
     if end < len(text):
-        history.torn = f"line {len(history) + 2} was cut off after {len(text) - end} bytes and was ignored"
+        history.torn = describe_cut(len(history), len(text) - end)
     return history
 
 
-def _is_event(line: bytes) -> bool:
+def describe_cut(events: int, rest_bytes: int) -> str:
+    """Describes a journal that has the beginning of a further line after this number of events."""
+    return f"line {events + 2} was cut off after {rest_bytes} bytes and was ignored"
+
+
+def is_event(line: bytes) -> bool:
+    """Whether a line is a complete event."""
     try:
         _OP.decode(line)
     except UNDECODABLE:
@@ -238,24 +323,29 @@ def _events(
         while starts[-1] < end and len(starts) - 1 - first < CHUNK_LINES:
             after = text.find(b"\n", starts[-1], end)
             starts.append(after + 1 if after >= 0 else end)
-        for index, op in enumerate(_decode_events(text[starts[first] : starts[-1]], first), start=first):
-            if op.index < 0:
-                raise Malformed(f'line {index + 2}: the event has no index; add "index": {index}')
-            if op.index != index:
-                raise Malformed(
-                    f"line {index + 2}: the event has index {op.index} but is at position {index}; "
-                    "a line was lost, added or moved: use an intact copy"
-                )
-            if op.key.__class__ not in SCALARS:
-                raise Malformed(
-                    f"line {index + 2}: a key must be text or a number, not {type(op.key).__name__}; correct the line"
-                )
-            yield op
+        yield from decode_events(text[starts[first] : starts[-1]], first)
         progress((starts[-1] - begin) / (end - begin))
 
 
-def _decode_events(text: bytes, first: int) -> list[Op]:
-    """Decodes one event from each line. `first` is the index of the first event."""
+def decode_events(text: bytes, first: int) -> list[Op]:
+    """Decodes one event from each line. `first` is the index of the first event. Raises Malformed for a wrong line."""
+    events = _decode_lines(text, first)
+    for index, op in enumerate(events, start=first):
+        if op.index != index:
+            raise Malformed(
+                f'line {index + 2}: the event has no index; add "index": {index}'
+                if op.index < 0
+                else f"line {index + 2}: the event has index {op.index} but is at position {index}; "
+                "a line was lost, added or moved: use an intact copy"
+            )
+        if op.key.__class__ not in SCALARS:
+            raise Malformed(
+                f"line {index + 2}: a key must be text or a number, not {type(op.key).__name__}; correct the line"
+            )
+    return events
+
+
+def _decode_lines(text: bytes, first: int) -> list[Op]:
     lines = text.removesuffix(b"\n").split(b"\n")
     try:
         found = _OP.decode_lines(text)

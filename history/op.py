@@ -138,6 +138,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The obligations that the user has waived, with the reasons."""
     checkers: tuple[str, ...] = ()
     """The checkers that the user has named. If there are any, no other checker measures anything."""
+    windows: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if each stretch of the run has its own keys, and is judged alone (workloads/windows.py)."""
 
     @property
     def serving(self) -> tuple[str, ...]:

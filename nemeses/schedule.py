@@ -242,7 +242,9 @@ def _content(path: Path) -> bytes:
     try:
         with limits.regular(path) as file:
             if os.fstat(file.fileno()).st_size > _BYTES_MAX:
-                raise Malformed("the file is too large for a schedule; use the schedule.json of a run")
+                raise Malformed(
+                    "the file is too large for a schedule; use the output of `sunder replay --dry-run`"
+                )
             return file.read()
     except (OSError, ValueError) as problem:
         raise limits.unreadable(problem) from None
@@ -254,14 +256,16 @@ class _Version(msgspec.Struct):
 
 def _decode_schedule(content: bytes) -> Schedule:
     if FORMAT.encode() not in content:
-        raise Malformed(f"this is not a schedule (no format {FORMAT!r}); use the schedule.json of a run")
+        raise Malformed(
+            f"this is not a schedule (no format {FORMAT!r}); use the output of `sunder replay --dry-run`"
+        )
     try:
         if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
             raise Malformed(limits.describe_other_version(version, VERSION))
         schedule = msgspec.json.decode(content, type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(
-            f"this is not a schedule ({describe_decoding_error(problem)}); use the schedule.json of a run"
+            f"this is not a schedule ({describe_decoding_error(problem)}); use the output of `sunder replay --dry-run`"
         ) from None
     if wrong := _mistake(schedule):
         raise Malformed(wrong)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import faulthandler
+import gzip
 import io
 import os
 import re
@@ -35,6 +36,7 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE / "harness")]
 
 import many_nights  # noqa: E402  the paths above lead to it
+from saved_runs import schedule_text  # noqa: E402
 
 from sunder.harness.cli import main as main_module  # noqa: E402
 from sunder.harness.cli.commands.serve import listen  # noqa: E402
@@ -305,7 +307,11 @@ TEXTS = {
 
 
 def replaced(folder: Path, name: str, random: Random) -> None:
-    (folder / name).write_bytes(mutated((folder / name).read_bytes(), random))
+    content = (folder / name).read_bytes()
+    is_unpacked = (
+        name.endswith(".gz") and random.random() < 0.8
+    )  # most changes of packed bytes only break the checksum
+    (folder / name).write_bytes(mutated(gzip.decompress(content) if is_unpacked else content, random))
 
 
 def packed(folder: Path, file: Path, random: Random) -> None:
@@ -355,8 +361,6 @@ class Input:
         name = random.choice([origin.name, origin.name, "a\x1b[2J<b>.edn", "x.json"])
         body = mutated(origin.read_bytes(), random)
         if random.random() < 0.05:
-            import gzip
-
             body = mutated(gzip.compress(body), random) if random.random() < 0.5 else gzip.compress(body)
         (work / name).write_bytes(body)
         more = random.choice([[], [], [], ["--partial"], ["--initial", "0"]])
@@ -398,7 +402,7 @@ class Input:
         self.commands = [["check", "x.sunder"], other]
 
     def schedule(self, samples: Samples, work: Path, random: Random) -> None:
-        body = (random.choice(samples.runs) / run_files.SCHEDULE).read_bytes()
+        body = schedule_text(random.choice(samples.runs)).encode()
         (work / "s.json").write_bytes(mutated(body, random))
         self.commands = [[*REPLAY, "s.json"]]
 

@@ -77,7 +77,7 @@ def showing(job: Path) -> dict[str, Path]:
 
 def is_unshrunk(job: Path) -> bool:
     """Returns whether the run folder of a job exists and contains no small run."""
-    return (job / run_files.SCHEDULE).is_file() and not any(job.glob(f"*/{TEST}"))
+    return run_files.find_history(job).is_file() and not any(job.glob(f"*/{TEST}"))
 
 
 def is_small(run: Path) -> bool:

@@ -475,7 +475,7 @@ def _shapes(findings: Sequence[Finding], folder: Path) -> list[Shape]:
             continue
         job = folder / run_name(finding.run)
         run = showing(job).get(finding.fingerprint)
-        on_nodes = (job / run_files.SCHEDULE).is_file() and not _is_simulated(job)
+        on_nodes = run_files.find_history(job).is_file() and not _is_simulated(job)
         # On real nodes, a failure may appear too rarely to be shrunk. So only its configuration tells it from others.
         alike = (finding.fingerprint, str(finding.configuration))
         if run is not None and (run / run_files.SCHEDULE).is_file():

@@ -81,7 +81,7 @@ def problem(run: run_folder.SavedRun | None) -> str:
     if run.result.verdict is Valid.HARNESS_ERROR:
         return run.result.message
     try:
-        history = journal.read_journal(run.folder / run_files.HISTORY)
+        history = journal.read_journal(run_files.find_history(run.folder))
         shape.check_shape(history)
         return measure.too_busy(history)
     except Malformed as problem:
@@ -93,7 +93,7 @@ def row(design: Design, run: run_folder.SavedRun | str) -> Row:
     run = run if isinstance(run, str) else problem(run) or run
     if isinstance(run, str):
         return Row(design=design, partition=run, death=run, clock=run)
-    history = journal.read_journal(run.folder / run_files.HISTORY)
+    history = journal.read_journal(run_files.find_history(run.folder))
 
     def measure_family(family: str, measurement: Callable[[History], T]) -> T | str:
         if why := DATABASES[design.system].refused_faults().get(family):

@@ -22,6 +22,7 @@ from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_fa
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import RunningWorld, Support
+from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.history.alarms import Processes
@@ -138,6 +139,7 @@ class Session:
         }
         return Recorded(
             journal=self.journal.bytes(),
+            is_cut=self.journal.is_cut,
             trace=summary.trace,
             situations=dict(summary.situations),
             errors=tuple(errors),
@@ -174,7 +176,7 @@ def open_session(
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
-    journal = MemoryJournal(header) if folder is None else Journal(folder / "history.jsonl", header)
+    journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
     world.report_to(recorder)
     inspector = cluster.database.inspector(cluster, recorder)

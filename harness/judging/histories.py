@@ -160,7 +160,7 @@ def _is_foreign(file: Path, options: FormatOptions) -> bool:
     """Returns whether to read the file as a history of another tool. This is also true for files in an unknown format."""
     if options.format:
         return options.format != SUNDER
-    if file.name == run_files.HISTORY and (file.parent / run_files.SETTINGS).is_file():
+    if file == run_files.find_history(file.parent) and (file.parent / run_files.SETTINGS).is_file():
         return False
     head = head_of(file)
     return bool(head) and not catalog.is_ours(head)

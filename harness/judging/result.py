@@ -31,6 +31,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """What a world has recorded in a run. `journal` is the history as bytes."""
 
     journal: bytes = b""
+    is_cut: bool = False
+    """Whether the disk was full, so that the file with the history lacks events."""
     errors: tuple[str, ...] = ()
     is_partial: bool = False
     """Whether an error ended the run early. In this case, events that are missing in the history do not prove an error

@@ -2,8 +2,10 @@
 
 from pathlib import Path
 
-HISTORY = "history.jsonl"
+HISTORY = "history.jsonl.gz"
 SCHEDULE = "schedule.json"
+"""Only a replay has this file. The schedule of any other run is part of its history."""
+
 RESULTS = "results.json"
 SETTINGS = "settings.json"
 ENVIRONMENT = "environment.json"
@@ -21,6 +23,12 @@ LATEST = "latest"
 
 VERSION = 2
 """The version of the format of results.json and of `sunder check --json`. See docs/reference/results.md."""
+
+
+def find_history(folder: Path) -> Path:
+    """Returns the path of a run's history. The user may have unpacked it."""
+    packed = folder / HISTORY
+    return plain if not packed.exists() and (plain := packed.with_suffix("")).exists() else packed
 
 
 def newest(folder: Path) -> Path | None:

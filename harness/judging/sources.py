@@ -38,8 +38,8 @@ def find_history_file(folder: Path) -> Path | None:
 
     Returns None for any other folder. The file may be a link, which `history_file` refuses.
     """
-    if (folder / run_files.HISTORY).is_file():
-        return folder / run_files.HISTORY
+    if (own := run_files.find_history(folder)).is_file():
+        return own
     # Jepsen writes the history in several formats. The first one in alphabetical order is the most detailed.
     names = sorted(format.stored for format in catalog.every_format() if format.stored)
     files = (folder / f"{name}{suffix}" for name in names for suffix in ("", *limits.COMPRESSED_SUFFIXES))

@@ -4,6 +4,7 @@ A capsule is a zip archive with the files of the run. It contains nothing about 
 runs give equal files.
 """
 
+import shutil
 import zipfile
 from contextlib import suppress
 from pathlib import Path
@@ -12,8 +13,16 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core import samples
 from sunder.harness.judging import run_files
 
-NEEDED = (run_files.HISTORY, run_files.SCHEDULE, run_files.RESULTS, run_files.SETTINGS)
-PARTS = (*NEEDED, run_files.ENVIRONMENT, run_files.REPORT, run_files.FAULTS, samples.FILE)
+NEEDED = (run_files.HISTORY, run_files.RESULTS, run_files.SETTINGS)
+PARTS = (
+    *NEEDED,
+    run_files.HISTORY.removesuffix(".gz"),
+    run_files.SCHEDULE,
+    run_files.ENVIRONMENT,
+    run_files.REPORT,
+    run_files.FAULTS,
+    samples.FILE,
+)
 _EARLIEST_ZIP_TIME = (1980, 1, 1, 0, 0, 0)
 
 
@@ -26,7 +35,8 @@ def pack(folder: Path, file: Path) -> int:
 
     run_folder.refuse_links(folder)
     saved = run_folder.read_run(folder)
-    missing = [name for name in NEEDED if not (folder / name).is_file()]
+    needed = (run_files.find_history(folder).name, *NEEDED[1:])
+    missing = [name for name in needed if not (folder / name).is_file()]
     if missing or saved.result is None:
         raise UsageError(
             f"{folder} has no {', '.join(missing) or run_files.RESULTS}, as the run did not finish: run it again with"
@@ -43,7 +53,9 @@ def pack(folder: Path, file: Path) -> int:
             for part in parts:
                 entry = zipfile.ZipInfo(str(part.relative_to(folder)), _EARLIEST_ZIP_TIME)
                 entry.external_attr = 0o644 << 16
-                archive.writestr(entry, part.read_bytes(), zipfile.ZIP_DEFLATED)
+                entry.compress_type, entry.file_size = zipfile.ZIP_DEFLATED, part.stat().st_size
+                with part.open("rb") as content, archive.open(entry, "w") as inside:
+                    shutil.copyfileobj(content, inside)
         temporary.rename(file)
     except OSError as problem:
         raise UsageError(f"cannot write {file}: {problem.strerror}: choose another --output") from None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 from collections.abc import Mapping
 from itertools import chain
 from pathlib import Path
@@ -28,7 +27,7 @@ from sunder.harness.reproduce import capsule
 from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
-from sunder.history.history import Malformed
+from sunder.history.history import History, Malformed
 from sunder.history.shape import ClientMeta
 from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
@@ -212,21 +211,20 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
 
 def _run(run: run_folder.SavedRun) -> Input:
     run_folder.refuse_links(run.folder)
-    file = run.folder / run_files.SCHEDULE
-    if run.result is not None and not file.is_file():
+    file, history = run.folder / run_files.SCHEDULE, run_files.find_history(run.folder)
+    if run.result is not None and not history.is_file():
         raise UsageError(
-            f"{run.folder} has no {run_files.SCHEDULE}: run the test again with `{run_folder.repeating(run)}`"
+            f"{run.folder} has no {run_files.HISTORY}: run the test again with `{run_folder.repeating(run)}`"
         )
-    schedule = schedules.load_schedule(file) if file.is_file() else Schedule()
     try:
         configuration.validate(run.settings, elsewhere=True)
     except UsageError as problem:
         raise _with_code(run, problem) from None
-    journal = (
-        limits.read_stored_file(run.folder / run_files.HISTORY, sys.maxsize)
-        if run.result is not None
-        else None
-    )
+    journal = None if run.result is None else journals.read_text(history)
+    if file.is_file():
+        schedule = schedules.load_schedule(file)
+    else:
+        schedule = Schedule() if journal is None else _schedule_in(journals.read_journal(history))
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
@@ -250,14 +248,19 @@ def _history(path: Path) -> Input:
     history = journals.read_journal(path)
     if history.torn:
         raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
-    schedule = Schedule.from_history(history)
+    schedule = _schedule_in(history)
     return Input(
         name=str(path),
         settings=settings_of(schedule),
         schedule=schedule,
         result=build_result(judge(history), history),
-        journal=path.read_bytes(),
+        journal=journals.read_text(path),
     )
+
+
+def _schedule_in(history: History) -> Schedule:
+    """Returns the schedule of a history from a file. Raises Malformed if no run can have this schedule."""
+    return schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
 
 
 def settings_of(schedule: Schedule) -> Settings:

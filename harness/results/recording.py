@@ -28,6 +28,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results import next_steps, output, run_folder
 from sunder.harness.results.report.page import render
+from sunder.history.blocks import compress
 from sunder.history.history import History
 from sunder.nemeses import schedule as schedules
 
@@ -94,11 +95,12 @@ class Recording:
         known = {"scheduled": result.repeated is not None, "trace": recorded.trace, "again": result.again}
         self.environment |= {**recorded.environment, "duration_seconds": round(result.seconds, 3)}
         self.environment |= {key: value for key, value in known.items() if value}
-        more: dict[str, bytes | str] = {run_files.SCHEDULE: schedules.encode_schedule(result.schedule)}
+        more: dict[str, bytes | str] = {}
+        if result.repeated is not None:
+            more[run_files.SCHEDULE] = schedules.encode_schedule(result.repeated)
         more |= {f"{run_files.NODES}/{node}.log": log for node, log in recorded.logs.items()}
-        history = self.folder / run_files.HISTORY
-        if not history.exists() or history.stat().st_size != len(recorded.journal):
-            more[run_files.HISTORY] = recorded.journal
+        if recorded.journal and (recorded.is_cut or not (self.folder / run_files.HISTORY).exists()):
+            more[run_files.HISTORY] = compress(recorded.journal)
         self.conclude(result, more)
         return msgspec.structs.replace(result, path=str(self.folder))
 

@@ -66,8 +66,6 @@ def run_in_folder(
 
 def _save_interrupted(recording: Recording) -> Result | None:
     """Judges and reports the incomplete history of an interrupted run. Returns None if that is impossible."""
-    from sunder.nemeses.schedule import encode_schedule
-
     folder = recording.folder
     if not (folder / run_files.HISTORY).is_file():
         screen.note(
@@ -89,7 +87,7 @@ def _save_interrupted(recording: Recording) -> Result | None:
     )
     result = build_result(decision, history, path=str(folder))
     recording.environment["interrupted"] = True
-    recording.conclude(result, {run_files.SCHEDULE: encode_schedule(result.schedule)})
+    recording.conclude(result)
     result = replace(result, recorded=Recorded(logs=run_folder.read_logs(folder)))
     recording.report(result)
     return result

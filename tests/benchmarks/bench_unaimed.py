@@ -149,7 +149,7 @@ def list_signs(folder: Path) -> Iterator[str]:
     """Yields the signs of a red run: its faults, its changed options, and what its checkers have found."""
     saved = read_run(folder)
     assert saved.result is not None, folder
-    history = read_journal((folder / "history.jsonl").read_bytes())
+    history = read_journal((folder / "history.jsonl.gz").read_bytes())
     yield from saved.settings.nemesis
     yield from (name for name, value in saved.settings.options if value)
     yield from ["one-node"] * (saved.settings.nodes == 1)

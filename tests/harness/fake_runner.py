@@ -15,6 +15,7 @@ from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Recorded, Result, build_result
+from sunder.history.blocks import compress
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
@@ -60,7 +61,7 @@ def run(
         time.sleep(600)
     content = journal(settings)
     if folder is not None:
-        (folder / "history.jsonl").write_bytes(content)
+        (folder / "history.jsonl.gz").write_bytes(compress(content))
     if kind == INTERRUPTED:
         os.kill(os.getpid(), signal.SIGINT)
         time.sleep(10)

@@ -17,8 +17,7 @@ from sunder.harness.results.recording import create_folder
 
 def test_a_capsule_is_judged_replayed_and_opened_like_its_run(calm: Path) -> None:
     assert call(["capsule", str(calm), "-o", "a.sunder"]) == 0
-    for name in ("history.jsonl", "schedule.json"):
-        (calm / name).unlink()  # from now on everything is read from the capsule
+    (calm / "history.jsonl.gz").unlink()  # from now on everything is read from the capsule
     assert call(["check", "a.sunder"]) == 0
     assert "REPRODUCED  byte for byte" in printed(["replay", "a.sunder"]).out
     out = printed(["report", "a.sunder"]).out
@@ -62,11 +61,10 @@ def test_only_files_of_a_run_are_unpacked(calm: Path) -> None:
     folder = sources.open_source(rewritten(dict.fromkeys(names, b"x")))
     assert sorted(path.name for path in folder.iterdir()) == [
         "environment.json",
-        "history.jsonl",
+        "history.jsonl.gz",
         "metrics.jsonl",
         "nodes",
         "results.json",
-        "schedule.json",
         "settings.json",
     ]
     assert [*Path.cwd().rglob("outside*"), *Path.cwd().parent.glob("outside*")] == []
@@ -138,10 +136,10 @@ def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path)
 
 
 def test_no_command_reads_a_history_through_a_link_in_a_run(calm: Path) -> None:
-    (calm / "history.jsonl").rename("private")
-    (calm / "history.jsonl").symlink_to(Path("private").resolve())
+    (calm / "history.jsonl.gz").rename("private")
+    (calm / "history.jsonl.gz").symlink_to(Path("private").resolve())
     for name in ("check", "explain", "export --edn", "report", "replay", "shrink", "capsule"):
-        for path in (calm, calm / "history.jsonl"):
+        for path in (calm, calm / "history.jsonl.gz"):
             assert "is a symbolic link" in " ".join(refused([*name.split(), str(path)]).split()), name
 
 

@@ -30,6 +30,7 @@ from sunder.harness.common import screen
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import Variant
+from sunder.history.journal import read_text
 
 pytestmark = pytest.mark.usefixtures("fake")
 
@@ -85,7 +86,7 @@ def test_ctrl_c_saves_the_unfinished_run_and_exits_with_130() -> None:
     assert "interrupted: judging the history so far" in err
     assert out.startswith("UNKNOWN  Interrupted after 4 events")
     names = {p.name for p in LATEST.iterdir()}
-    assert {"history.jsonl", "schedule.json", "results.json", "report.html", "environment.json"} <= names
+    assert {"history.jsonl.gz", "results.json", "report.html", "environment.json"} <= names
     assert "This run was interrupted." in (LATEST / "report.html").read_text()
 
 
@@ -281,7 +282,7 @@ def test_a_file_without_a_history_is_refused_in_one_sentence(tmp_path: Path, con
 
 def test_a_truncated_history_is_refused_unless_asked_for(tmp_path: Path) -> None:
     call(["run", "--seed", "1"])
-    content = (LATEST / "history.jsonl").read_bytes()
+    content = read_text(LATEST / run_files.HISTORY)
     file = tmp_path / "cut.jsonl"
     file.write_bytes(content[:-10])
     assert "is truncated" in refused(["check", str(file)])
@@ -291,7 +292,7 @@ def test_a_truncated_history_is_refused_unless_asked_for(tmp_path: Path) -> None
 def test_the_incomplete_last_line_of_a_killed_run_is_reported_and_ignored() -> None:
     call(["run", "--seed", "1"])
     (LATEST / "results.json").unlink()
-    file = LATEST / "history.jsonl"
+    file = LATEST / run_files.HISTORY
     file.write_bytes(file.read_bytes()[:-10])
     out, err = printed(["check", str(LATEST)])
     assert "VALID" in out
@@ -313,8 +314,8 @@ def test_replay_reports_that_the_failure_did_not_appear_again(
 
 def test_replay_notices_that_only_the_verdict_is_equal() -> None:
     call(["run", "--seed", "7"])
-    file = LATEST / "history.jsonl"
-    file.write_bytes(file.read_bytes().replace(b'"time":1000000', b'"time":1000001'))
+    file = LATEST / run_files.HISTORY
+    file.write_bytes(read_text(file).replace(b'"time":1000000', b'"time":1000001'))
     out, err = printed(["replay", str(LATEST)])
     assert "byte for byte" not in out
     assert "history differs" in err
@@ -366,8 +367,8 @@ def test_list_describes_each_name(kind: str) -> None:
 
 def test_damage_before_the_last_line_is_refused_even_with_partial() -> None:
     call(["run", "--seed", "1"])
-    file = LATEST / "history.jsonl"
-    first, second, *rest = file.read_bytes().splitlines(keepends=True)
+    file = LATEST / run_files.HISTORY
+    first, second, *rest = read_text(file).splitlines(keepends=True)
     file.write_bytes(b"".join([first, second, b"garbage\n", *rest]))
     assert "line 3" in refused(["check", "--partial", str(file)])
 
@@ -450,8 +451,8 @@ def test_docs_formats_a_page_for_a_terminal(
 
 def test_histories_and_schedules_without_a_run_folder_can_be_replayed(tmp_path: Path) -> None:
     call(["run", "--seed", "7"])
-    for name in (run_files.HISTORY, run_files.SCHEDULE):
-        (tmp_path / name).write_bytes((LATEST / name).read_bytes())
+    (tmp_path / run_files.HISTORY).write_bytes((LATEST / run_files.HISTORY).read_bytes())
+    (tmp_path / run_files.SCHEDULE).write_text(printed(["replay", str(LATEST), "--dry-run"]).out)
     headline, *shown = printed(["replay", str(tmp_path / run_files.SCHEDULE)], 1).out.splitlines()
     assert headline.startswith("INVALID  ")
     assert any("add 1 to x" in line for line in shown)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 from commands import environment, python
+from saved_runs import schedule_text
 
 RED = ["run", "--mutant", "no-dots", "--preset", "quiet", "--time", "3s", "--seed", "1"]
 
@@ -36,10 +37,10 @@ def begin(place: Path, *words: str, **more: str) -> subprocess.Popen[str]:
         stderr=subprocess.PIPE,
         text=True,
     )
-    journal = place / "runs" / "latest" / "history.jsonl"
+    journal = place / "runs" / "latest" / "history.jsonl.gz"
     deadline = time.monotonic() + 600
     try:
-        while not (journal.exists() and journal.stat().st_size > 50_000):
+        while not (journal.exists() and journal.stat().st_size > 10_000):
             assert child.poll() is None, "it ended before it was meant to"
             assert time.monotonic() < deadline, "it wrote too little"
             time.sleep(0.02)
@@ -59,7 +60,7 @@ def test_a_seed_gives_the_same_bytes_whatever_the_hash_seed(place: Path) -> None
     one = outcome(sunder(place, *words, PYTHONHASHSEED="1"))
     two = outcome(sunder(place, *words, PYTHONHASHSEED="2"))
     assert one["path"] != two["path"]
-    for file in ("history.jsonl", "schedule.json", "results.json"):
+    for file in ("history.jsonl.gz", "results.json"):
         assert (place / one["path"] / file).read_bytes() == (place / two["path"] / file).read_bytes()
 
 
@@ -162,7 +163,7 @@ def test_an_interrupted_run_saves_its_history(place: Path, number: signal.Signal
     assert results["verdict"] in ("unknown", "invalid")
     if any(v["judged"] and v["valid"] == "valid" for v in results["results"]):
         assert "nothing was decided" not in out
-    assert (place / "runs/latest/schedule.json").is_file()
+    assert json.loads(schedule_text(place / "runs/latest"))["ops"]
 
 
 @pytest.mark.slow
@@ -200,7 +201,7 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
     plan = yaml.safe_load(sunder(place, *words, "--dry-run").stdout)
     assert not (place / "runs").exists()
     sunder(place, *words)
-    schedule = json.loads((place / "runs/latest/schedule.json").read_text())
+    schedule = json.loads(schedule_text(place / "runs/latest"))
     asked = [f["fault"]["fault"] for f in schedule["faults"]]
     assert [each["fault"] for each in plan] == [tag for tag in asked if tag not in ("restart", "resume")]
     assert len(plan) > 1

@@ -62,7 +62,7 @@ def test_a_batch_returns_every_outcome_and_the_folders_of_failures() -> None:
     here = batch.unpack_folder(failed, Job(resolve({"seed": 7})), "my runs").result.path
     assert here is not None
     assert here.startswith("my runs/cart/")
-    assert (Path(here) / "history.jsonl").is_file()
+    assert (Path(here) / "history.jsonl.gz").is_file()
     report = (Path(here) / "report.html").read_text()
     assert f"sunder explain &#x27;{here}&#x27;" in report
     assert failed.result.path not in report

@@ -106,7 +106,7 @@ def test_faults_reach_every_role_but_clients_only_the_nodes(
     _, _, err = command(words.split())
     roles = "node (clients and faults): db1, db2; support (only faults): coordinator; other (no faults): init"
     assert roles in " ".join(err.split())
-    history = read_journal(Path("runs/latest/history.jsonl"))
+    history = read_journal(Path("runs/latest/history.jsonl.gz"))
     assert {op.node for op in history.client} == {"db1", "db2"}
     met = {each.name for each in judge(history).obligations if each.status == "met"}
     assert {"formation", "node:db1", "node:coordinator", "log:coordinator", "heal:pause"} <= met

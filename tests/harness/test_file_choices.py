@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 import yaml
+from saved_runs import schedule_text
 
 import sunder
 from sunder.harness.campaign import config
@@ -109,6 +110,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def changed(run: Path, folder: Path, settings: Mapping[str, Any], schedule: Mapping[str, Any]) -> Path:
     """Copies a run, and changes its settings and the `config` in its schedule."""
     shutil.copytree(run, folder)
+    (folder / run_files.SCHEDULE).write_text(schedule_text(run))
     for name, more in ((run_files.SETTINGS, settings), (run_files.SCHEDULE, {"world": settings["world"]})):
         content = msgspec.json.decode((folder / name).read_bytes())
         content |= more

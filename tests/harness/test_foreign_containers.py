@@ -305,7 +305,7 @@ def test_a_client_that_returns_a_wrong_type_ends_the_run_with_one_sentence(
     said = printed(["run", "--system", "tiny", "--nodes", "1", "--nemesis", "none"], 254).err
     assert "returned [1], but should return a whole number, text or None" in said
     assert "Traceback" not in said
-    assert not list(tmp_path.rglob("history.jsonl"))
+    assert not list(tmp_path.rglob("history.jsonl.gz"))
 
 
 def test_a_killed_node_keeps_its_data(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,6 @@ FILES = (
     run_files.RESULTS,
     run_files.SETTINGS,
     run_files.ENVIRONMENT,
-    run_files.SCHEDULE,
     run_files.REPORT,
     "n1.log",
 )
@@ -121,7 +120,7 @@ def test_a_planted_bug_without_space_for_its_copy_of_the_store_is_reported_in_on
 
 
 def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -> None:
-    settings = resolve({"workload": "register", "time": "2s", "seed": 5, "nemesis": "kill"})
+    settings = resolve({"workload": "register", "time": "6s", "seed": 5, "nemesis": "kill"})
     whole = run_settings(settings)
     with file_limit(20_000):
         cut = run_settings(settings, folder=tmp_path)

@@ -163,7 +163,7 @@ def test_a_crafted_campaign_is_refused_quickly(
 def test_a_pipe_in_a_folder_of_runs_blocks_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A command that opened the pipe would block. An alarm would then end the test."""
     monkeypatch.chdir(tmp_path)
-    for number, name in enumerate(("settings.json", "results.json", "environment.json", "history.jsonl")):
+    for number, name in enumerate(("settings.json", "results.json", "environment.json", "history.jsonl.gz")):
         folder = one(Path("runs"), number)
         (folder / name).unlink()
         os.mkfifo(folder / name)
@@ -257,7 +257,7 @@ def test_a_run_with_a_crafted_environment_is_refused(command: str, environment: 
 
 
 @pytest.mark.parametrize("verb", ["check", "explain", "report", "replay", "shrink", "capsule", "export"])
-@pytest.mark.parametrize("name", ["history.jsonl", "schedule.json", "settings.json", "nodes/n1.log"])
+@pytest.mark.parametrize("name", ["history.jsonl.gz", "schedule.json", "settings.json", "nodes/n1.log"])
 @pytest.mark.parametrize("kind", ["pipe", "device", "private"])
 def test_a_run_with_a_pipe_or_a_link_is_never_read_from_it(
     verb: str, name: str, kind: str, calm: Path
@@ -273,7 +273,7 @@ def test_a_run_with_a_pipe_or_a_link_is_never_read_from_it(
     with at_most(20):
         code, out, err = command([verb, str(calm)])
     assert "root:" not in out + err
-    assert code in ((254,) if name == "history.jsonl" or verb in ("replay", "shrink") else (0, 1, 2, 254))
+    assert code in ((254,) if name == "history.jsonl.gz" or verb in ("replay", "shrink") else (0, 1, 2, 254))
 
 
 @pytest.mark.parametrize("command", ["report", "explain", "check"])

@@ -34,7 +34,7 @@ def test_a_run_with_an_impossible_fault_is_refused_with_a_remedy(without: set[st
         "sunder: power, fsync cannot be injected in the sim world here: Load fuse. "
         "Or leave these faults out with --nemesis kill; `sunder doctor` checks every fault"
     )
-    assert list(tmp_path.glob("runs/*/*/history.jsonl")) == []
+    assert list(tmp_path.glob("runs/*/*/history.jsonl.gz")) == []
 
 
 def test_if_even_kill_is_impossible_the_machines_are_reported(without: set[str]) -> None:

@@ -12,12 +12,14 @@ import msgspec
 import pytest
 from building import faults_of
 from commands import printed, refused
+from saved_runs import schedule_text
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core import runner
 from sunder.harness.reproduce import inputs
+from sunder.history.journal import read_text
 from sunder.nemeses.fault import FAMILY_OF, Disruption
 
 KILLED = {"time": 400_000_000, "fault": {"fault": "kill", "nodes": ["n1", "n2"]}, "order": 9_000}
@@ -29,7 +31,7 @@ CUT_OFF = {
 
 
 def edited(folder: Path, change: Callable[[dict[str, Any]], object], file: Path) -> Path:
-    content = json.loads((folder / "schedule.json").read_text())
+    content = json.loads(schedule_text(folder))
     change(content)
     file.write_text(json.dumps(content))
     return file
@@ -49,15 +51,17 @@ def test_faults_added_to_a_schedule_by_hand_are_healed_before_the_verdict(
 def test_the_schedule_in_a_run_folder_is_replayed(calm: Path) -> None:
     file = edited(calm, lambda s: s.update(ops=s["ops"][:1]), calm / "edited.json")
     assert len(inputs.read(file).schedule.ops) == 1
-    assert inputs.read(calm / "history.jsonl").folder == calm
+    assert inputs.read(calm / "history.jsonl.gz").folder == calm
 
 
 @pytest.mark.parametrize(
-    ("command", "name"), [("replay", "schedule.json"), ("check", "history.jsonl"), ("report", "results.json")]
+    ("command", "name"),
+    [("replay", "schedule.json"), ("check", "history.jsonl.gz"), ("report", "results.json")],
 )
 def test_a_file_of_another_format_version_is_refused(calm: Path, command: str, name: str) -> None:
+    (calm / "schedule.json").write_text(schedule_text(calm))
     file = calm / name
-    file.write_text(re.sub(r'"version": ?\d', '"version": 0', file.read_text(), count=1))
+    file.write_bytes(re.sub(rb'"version": ?\d', b'"version": 0', read_text(file), count=1))
     assert f"{name}: the file has format version 0, but this release" in refused([command, str(calm)])
 
 

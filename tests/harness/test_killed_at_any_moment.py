@@ -23,6 +23,7 @@ from waiting import wait_for
 from sunder.harness.common import processes, scratch
 from sunder.harness.worlds.containers.engine import KEEP_LABEL, OWNER_LABEL, RUN_LABEL, Engine
 from sunder.harness.worlds.containers.reap import reap_containers
+from sunder.history.journal import read_text
 from sunder.nemeses.fault import FAMILIES
 
 pytestmark = [pytest.mark.docker, pytest.mark.alone]
@@ -100,8 +101,8 @@ class Victim:
         if since == "begun":
             return self.output.stat().st_size > 0
         return any(
-            '"process":"nemesis","type":"invoke"' in history.read_text()
-            for history in self.runs.glob("*/*/history.jsonl")
+            b'"process":"nemesis","type":"invoke"' in read_text(history)
+            for history in self.runs.glob("*/*/history.jsonl.gz")
         )
 
     def kill(self, *, alone: bool) -> None:

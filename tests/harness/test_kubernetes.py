@@ -30,6 +30,7 @@ from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.worlds.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.worlds.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.history.journal import read_text
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
 
@@ -197,8 +198,8 @@ def test_pods_are_healed_after_the_harness_was_killed(cluster: Cluster, tmp_path
         env=environment(),
         stdout=subprocess.DEVNULL,
     ) as running:
-        history = tmp_path / "runs/latest/history.jsonl"
-        wait_for(lambda: history.exists() and history.read_text().count('"verified":true') == 2, 60)
+        history = tmp_path / "runs/latest/history.jsonl.gz"
+        wait_for(lambda: history.exists() and read_text(history).count(b'"verified":true') == 2, 60)
         running.send_signal(signal.SIGKILL)
     wait_for(lambda: not left(cluster), 90)
     for node, text in ((NODES[0], "r"), (NODES[1], "t")):
@@ -242,8 +243,8 @@ def test_a_database_from_a_manifest_is_removed_after_the_run_and_after_kill_9(tm
     words = f"-m sunder run --client client.py --kubernetes app=created --manifest created.yaml --context {CONTEXT}"
     command = [*words.split(), "--checkers", "crashes", "--nemesis", "none", "--time"]
     with subprocess.Popen([sys.executable, *command, "60s"], cwd=tmp_path, env=environment()) as running:
-        history = tmp_path / "runs/latest/history.jsonl"
-        wait_for(lambda: history.exists() and '"ok"' in history.read_text(), 100)
+        history = tmp_path / "runs/latest/history.jsonl.gz"
+        wait_for(lambda: history.exists() and b'"ok"' in read_text(history), 100)
         running.send_signal(signal.SIGKILL)
     # The next run waits until Kubernetes has removed the objects of the killed one.
     ended = python(*command, "2s", at=tmp_path)

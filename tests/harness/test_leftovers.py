@@ -88,7 +88,7 @@ def test_a_run_of_a_planted_bug_ends_when_its_command_is_killed(room: Path) -> N
         [*HARNESS, *command], cwd=room, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     ) as killed:
         label = processes.unique_id(killed.pid)
-        wait_for(lambda: list(room.glob("runs/*/*/history.jsonl")))
+        wait_for(lambda: list(room.glob("runs/*/*/history.jsonl.gz")))
         killed.kill()
     assert not processes.is_alive(label)
     wait_for(lambda: not started_by(label))

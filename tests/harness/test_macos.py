@@ -23,6 +23,7 @@ from sunder.harness.config import plugins
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.controller import outside
 from sunder.harness.worlds.containers.engine import OWNER_LABEL, DockerProblem
+from sunder.history.journal import read_text
 
 WITHOUT_PROC = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /proc && exec "$@"', "sh")
 WITHOUT_ROUTE = ("unshare", "--net")
@@ -117,11 +118,11 @@ def test_a_compose_project_is_tested_without_a_route_to_it(tmp_path: Path) -> No
 @can_hide
 def test_the_controller_in_the_engine_removes_the_nodes_if_sunder_is_killed(tmp_path: Path) -> None:
     arguments = ("run", "--world", "docker", "--nodes", "3", "--nemesis", "none", "--time", "1h")
-    history = tmp_path / "runs/latest/history.jsonl"
+    history = tmp_path / "runs/latest/history.jsonl.gz"
     with docker_engine() as client, start(*arguments, at=tmp_path, hide=WITHOUT_PROC) as process:
         try:
             wait_for(
-                lambda: process.poll() is not None or (history.exists() and b'"ok"' in history.read_bytes())
+                lambda: process.poll() is not None or (history.exists() and b'"ok"' in read_text(history))
             )
             own: Any = {"label": f"{OWNER_LABEL}=pid/{process.pid}"}
             running = len(client.api.containers(filters=own))

@@ -13,7 +13,7 @@ import sunder
 from sunder.harness.core import runner
 from sunder.harness.judging import run_files
 from sunder.nemeses.fault import Kill
-from sunder.nemeses.schedule import Schedule, encode_schedule, load_schedule
+from sunder.nemeses.schedule import Schedule, encode_schedule
 from sunder.nemeses.target import LEADER
 
 SHORT: dict[str, Any] = {"time": "2s", "seed": 1, "nemesis": "none"}
@@ -24,7 +24,7 @@ def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
     folder, other = sunder.run(runs="api", **SHORT).folder, Path("command/latest")
     assert folder is not None and folder.resolve() == Path("api/latest").resolve()
     assert {file.name for file in folder.iterdir()} == {file.name for file in other.iterdir()}
-    for name in (run_files.HISTORY, run_files.RESULTS, run_files.SCHEDULE):
+    for name in (run_files.HISTORY, run_files.RESULTS):
         assert (folder / name).read_bytes() == (other / name).read_bytes()
     assert sunder.replay(folder).reproduced
 
@@ -44,7 +44,7 @@ def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_lea
     result = sunder.run(time="4s", seed=1, faults="- {at: 1s, for: 1s, fault: kill, nodes: n1}", runs="runs")
     assert result.folder is not None
     file = result.folder / run_files.SCHEDULE
-    saved = load_schedule(file)
+    saved = result.schedule
     assert not any(event.after for event in saved.events)
     kill = msgspec.structs.replace(saved.faults[0], aim=LEADER)
     file.write_bytes(encode_schedule(msgspec.structs.replace(saved, faults=(kill, *saved.faults[1:]))))

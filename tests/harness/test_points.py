@@ -32,6 +32,7 @@ from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.agents.points.calls import WRITE, name_call, name_line
 from sunder.harness.worlds.nodes.agents.points.functions import read_functions
 from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.history.journal import read_text
 from sunder.nemeses.fault import HoldAtPoint, KillAtPoint, PowerLossAtPoint, Restart
 from sunder.nemeses.point import Catalog
 
@@ -285,7 +286,7 @@ def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> Non
 
 
 def strikes(folder: str) -> list[dict[str, Any]]:
-    events = map(json.loads, Path(folder, "history.jsonl").read_text().splitlines()[1:])
+    events = map(json.loads, read_text(Path(folder, "history.jsonl.gz")).splitlines()[1:])
     return [each["value"] for each in events if each.get("f") == "kill-at-point"]
 
 
@@ -300,7 +301,7 @@ def test_a_kill_between_two_file_operations_is_named_and_replayed(tmp_path: Path
     out = printed(["run", *own, *words.split(), "--faults", fault], exits.INVALID).out
     said = "killed before `write value`, after 12 ms"
     assert said in " ".join(out.partition("\ntested")[0].split())
-    (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl")}
+    (folder,) = {str(each.parent.resolve()) for each in tmp_path.glob("*/*/history.jsonl.gz")}
     assert "killed before" in Path(folder, "report.html").read_text()
 
     again = json.loads(printed(["replay", folder, "--plugin", *own[1:], "--times", "1", "--json"]).out)

@@ -40,11 +40,10 @@ def test_a_finished_run_leaves_these_files_and_no_others(fake: ModuleType) -> No
     folder, _ = finished(fake, 7)
     assert sorted(p.name for p in folder.iterdir()) == [
         "environment.json",
-        "history.jsonl",
+        "history.jsonl.gz",
         "nodes",
         "report.html",
         "results.json",
-        "schedule.json",
         "settings.json",
     ]
     assert (folder / "nodes" / "n1.log").read_text() == "started\n"
@@ -60,7 +59,7 @@ def test_two_runs_of_one_second_and_seed_get_two_folders(fake: ModuleType) -> No
     first, _ = finished(fake, 7)
     second, _ = finished(fake, 7)
     assert second.name == f"{first.name}-2"
-    assert (first / "history.jsonl").read_bytes() == (second / "history.jsonl").read_bytes()
+    assert (first / "history.jsonl.gz").read_bytes() == (second / "history.jsonl.gz").read_bytes()
     assert Path("runs/latest").resolve() == second.resolve()
 
 
@@ -74,7 +73,7 @@ def test_a_folder_reads_back_as_it_was_written(fake: ModuleType) -> None:
     assert saved.result.fingerprints == ("lost_writes/lost",)
     assert saved.result.checks[0].anomalies[0].witness == (0, 2)
     assert saved.environment["duration_seconds"] == 0.25
-    assert run_folder.read_run(folder / "history.jsonl").folder == folder
+    assert run_folder.read_run(folder / "history.jsonl.gz").folder == folder
 
 
 def test_an_unfinished_run_folder_has_no_results(fake: ModuleType) -> None:
@@ -183,7 +182,7 @@ def test_junit_survives_text_that_xml_cannot_hold() -> None:
 def test_results_contain_no_times_and_no_paths(fake: ModuleType) -> None:
     one, _ = finished(fake, 7, runs="one")
     two, _ = finished(fake, 7, runs="two")
-    for file in ("history.jsonl", "schedule.json", "results.json"):
+    for file in ("history.jsonl.gz", "results.json"):
         assert (one / file).read_bytes() == (two / file).read_bytes()
 
 

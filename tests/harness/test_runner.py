@@ -30,7 +30,7 @@ from sunder.harness.results.report.page import render
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.history import History
-from sunder.history.journal import read_journal
+from sunder.history.journal import read_journal, read_text
 from sunder.history.op import LEFT_OUT, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.history.text import parse
@@ -181,8 +181,8 @@ def test_the_header_contains_no_wall_clock_time_and_no_path(result: Result) -> N
 
 def test_the_history_on_disk_equals_the_history_in_memory(result: Result, tmp_path: Path) -> None:
     in_folder = run_settings(settings(), folder=tmp_path)
-    assert (tmp_path / "history.jsonl").read_bytes() == in_folder.recorded.journal == result.recorded.journal
-    assert read_journal(tmp_path / "history.jsonl").events == result.history.events
+    assert read_text(tmp_path / "history.jsonl.gz") == in_folder.recorded.journal == result.recorded.journal
+    assert read_journal(tmp_path / "history.jsonl.gz").events == result.history.events
 
 
 def test_losses_of_the_set_in_lww_mode_are_only_measured() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 from commands import printed, python, refused, run_tests
+from saved_runs import schedule_text
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.cli.main import call
@@ -197,7 +198,7 @@ def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
 def given(command: list[str]) -> dict[str, Any]:
     """Runs a command and returns the schedule of its run."""
     assert call(command) == 0
-    return json.loads(Path("runs/latest/schedule.json").read_text())
+    return json.loads(schedule_text(Path("runs/latest")))
 
 
 @pytest.mark.parametrize("there", ["a directory", "a file"])

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+import gzip
 import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -64,17 +66,24 @@ def test_events_are_read_back_unchanged(tmp_path: Path) -> None:
     assert history.header == HEADER
     assert list(history.events) == events(6)
     assert history.torn == ""
-    assert path.read_bytes() == written(events(6))
+    assert gzip.decompress(path.read_bytes()) == written(events(6))
     assert read_journal(path.read_bytes()).events == history.events
 
 
-def test_every_event_is_on_disk_before_the_next(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
+def test_a_file_that_ends_inside_a_block_keeps_all_earlier_blocks(tmp_path: Path) -> None:
+    path = tmp_path / "history.jsonl.gz"
     journal = Journal(path, HEADER)
-    for i, op in enumerate(events(4)):
-        journal.append(op)
-        assert len(read_journal(path)) == i + 1
+    journal.extend(events(6)[:4])
+    journal.flush()
+    border = path.stat().st_size
+    journal.extend(events(6)[4:])
     journal.close()
+    whole = path.read_bytes()
+    for end in range(border + 1, len(whole)):
+        history = read_journal(whole[:end])
+        assert list(history.events)[:4] == events(4) and "was cut off" in history.torn
+    assert read_journal(whole + bytes(100)).torn == ""  # a power failure may leave zeros
+    assert "is damaged" in complaint(whole[:border] + b"garbage" + whole[border:])
 
 
 def test_a_history_is_never_overwritten(tmp_path: Path) -> None:
@@ -93,37 +102,33 @@ def test_a_short_write_is_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         journal.append(op)
     journal.close()
     monkeypatch.undo()
-    assert path.read_bytes() == written(events(2))
+    assert gzip.decompress(path.read_bytes()) == written(events(2))
 
 
 WRITER = """
 import sys
-from sunder.history import journal
-from sunder.history.op import Header
 from sunder.history.journal import Journal
-from sunder.history.op import Op
+from sunder.history.op import Header, Op
 
-journal = Journal(sys.argv[1], Header())
-i = 0
-while True:
+journal = Journal(sys.argv[1], Header(world="docker"))
+for i in range(500):
     journal.append(Op(0, "invoke" if i % 2 == 0 else "ok", "put", "x", i // 2, index=i))
-    i += 1
-    print(i, flush=True)
+print(flush=True)
+sys.stdin.read()
 """
 
 
-def test_all_events_survive_a_killed_writer(tmp_path: Path) -> None:
-    path = tmp_path / "history.jsonl"
-    with subprocess.Popen([sys.executable, "-c", WRITER, str(path)], stdout=subprocess.PIPE) as writer:
+def test_the_events_of_a_writer_that_hangs_survive_its_death(tmp_path: Path) -> None:
+    path, pipe = tmp_path / "history.jsonl.gz", subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", WRITER, str(path)], stdin=pipe, stdout=pipe) as writer:
         assert writer.stdout is not None
-        told = 0
-        while told < 500:
-            told = int(writer.stdout.readline())
+        writer.stdout.readline()
+        for _ in range(1_000):
+            if len(read_journal(path)) == 500:
+                break
+            time.sleep(0.05)
         writer.send_signal(signal.SIGKILL)
-        told = [told, *map(int, writer.stdout.read().split())][-1]
-    history = read_journal(path)
-    # The writer may have been killed after it wrote an event, but before it reported this event.
-    assert told <= len(history) <= told + 1
+    assert len(read_journal(path)) == 500
 
 
 def test_an_incomplete_last_line_is_dropped_and_reported() -> None:

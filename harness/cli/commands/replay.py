@@ -23,6 +23,7 @@ from sunder.harness.reproduce import inputs, replaying
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
 from sunder.harness.results.next_steps import next_commands
+from sunder.nemeses.schedule import encode_schedule
 
 
 @click.command()
@@ -40,6 +41,7 @@ from sunder.harness.results.next_steps import next_commands
     "continue from --until with this many other seeds, or with a range of seeds such as 21..40",
     "COUNT",
 )
+@option("--dry-run", "print the schedule as JSON, to edit and replay it, and run nothing")
 @with_json
 def replay(
     path: Path,
@@ -48,6 +50,7 @@ def replay(
     time: str | None,
     until: str | None,
     branches: str | None,
+    dry_run: bool,
     as_json: bool,
     **own: Any,
 ) -> int:
@@ -71,6 +74,9 @@ def replay(
         raise UsageError("--branches needs the time from which to continue: add --until")
     source = inputs.read(path)
     replaying.check_finished(source)
+    if dry_run:
+        screen.lines(encode_schedule(source.schedule).decode().rstrip())
+        return exits.VALID
     settings = inputs.settings_in(source, world or source.settings.world, own)
     if settings.mutant is not None and apply.current() is None:
         return running.repeat_with_mutant(settings.mutant)

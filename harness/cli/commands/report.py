@@ -82,7 +82,7 @@ def _is_bare_history(path: Path) -> bool:
 def _of_run(path: Path, output: Path | None) -> Path:
     run_folder.refuse_links(run_folder.find_run(path))
     saved = run_folder.read_run(path)
-    history = read_journal(saved.folder / run_files.HISTORY)
+    history = read_journal(run_files.find_history(saved.folder))
     if saved.result is None or not saved.result.checks:
         saved = replace(saved, result=build_result(judge(history, saved.settings.checkers), history))
     logs = run_folder.read_logs(saved.folder)
