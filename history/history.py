@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
@@ -25,60 +26,47 @@ NEVER = sys.maxsize
 """The value of `end` for an operation that may still take effect. It is greater than every index."""
 
 
-class Operation(msgspec.Struct, frozen=True, gc=False):
-    """An invocation with its completion, if there is one."""
+class Operation(msgspec.Struct, gc=False):
+    """An invocation with its completion, if there is one. Do not change it.
+
+    Pass only the first three fields. The others follow from them. They are not properties, because checkers read them
+    dozens of times for each operation.
+    """
 
     invoke: Op
     complete: Op | None = None
     parent: int | None = None
     """Index of the operation that contains this one. For example, a `get` request may be a part of reading a cart."""
+    index: int = -1
+    """Index of the invocation."""
+    end: int = NEVER
+    """Index of the completion, or NEVER if the outcome is unknown."""
+    end_ns: int = 0
+    """Time of the completion, or of the invocation if the operation never completed."""
+    type: Literal["ok", "fail", "info"] = "info"
+    possible: bool = True
+    """Whether the operation may have taken effect."""
+    f: str = ""
+    key: Any = None
+    process: Process = 0
+    node: str | None = None
+    value: Any = None
+    """The result if the operation succeeded, and otherwise its argument."""
 
-    @property
-    def index(self) -> int:
-        return self.invoke.index
-
-    @property
-    def end(self) -> int:
-        """Index of the completion, or NEVER if the outcome is unknown."""
-        done = self.complete
-        return done.index if done is not None and done.type != "info" else NEVER
-
-    @property
-    def end_ns(self) -> int:
-        """Time of the completion, or of the invocation if the operation never completed."""
-        return (self.complete or self.invoke).time
-
-    @property
-    def type(self) -> Literal["ok", "fail", "info"]:
-        done = self.complete
-        return "info" if done is None or done.type == "invoke" else done.type
-
-    @property
-    def possible(self) -> bool:
-        """Whether the operation may have taken effect."""
-        return self.type != "fail"
-
-    @property
-    def f(self) -> str:
-        return self.invoke.f
-
-    @property
-    def key(self) -> Any:
-        return self.invoke.key
-
-    @property
-    def process(self) -> Process:
-        return self.invoke.process
-
-    @property
-    def node(self) -> str | None:
-        return self.invoke.node
-
-    @property
-    def value(self) -> Any:
-        """The result if the operation succeeded, and otherwise its argument."""
-        done = self.complete
-        return done.value if done is not None and done.type == "ok" else self.invoke.value
+    def __post_init__(self) -> None:
+        asked = self.invoke
+        done = self.complete or asked
+        outcome = done.type if self.complete is not None and done.type != "invoke" else "info"
+        self.index = asked.index
+        self.end = NEVER if outcome == "info" else done.index
+        self.end_ns = done.time
+        self.type = outcome
+        self.possible = outcome != "fail"
+        self.f = asked.f
+        self.key = asked.key
+        self.process = asked.process
+        self.node = asked.node
+        self.value = done.value if outcome == "ok" else asked.value
 
     @property
     def meta(self) -> dict[str, Any]:
@@ -300,26 +288,27 @@ class _Part(History):
 
 def pair_events(events: Iterable[Op]) -> tuple[Operation, ...]:
     """Pairs each invocation with its completion. Raises Malformed if a completion has no invocation."""
-    invoked: list[tuple[Op, Op | None]] = []
-    completion_of: dict[int, Op] = {}
+    invocations: list[Op] = []
+    completions: dict[int, Op] = {}
+    parents: dict[int, int] = {}
     for event, other in match_events(events):
         if event.type == "invoke":
-            invoked.append((event, other))
+            invocations.append(event)
+            if other is not None:
+                parents[event.index] = other.index
         elif other is not None:
-            completion_of[other.index] = event
-    return tuple(
-        Operation(op, completion_of.get(op.index), None if outer is None else outer.index)
-        for op, outer in invoked
-    )
+            completions[other.index] = event
+    indexes = [op.index for op in invocations]
+    return tuple(map(Operation, invocations, map(completions.get, indexes), map(parents.get, indexes)))
 
 
 def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
     """Yields (event, other event). For a completion, the other event is its invocation. For an invocation inside a
     larger operation, it is the invocation of that operation. In all other cases, it is None. Raises Malformed if a
     completion has no invocation."""
-    open_of: dict[Process, list[Op]] = {}
+    open_of: defaultdict[Process, list[Op]] = defaultdict(list)
     for event in events:
-        stack = open_of.setdefault(event.process, [])
+        stack = open_of[event.process]
         if event.type == "invoke":
             yield event, stack[-1] if stack else None
             stack.append(event)

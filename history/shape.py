@@ -1,5 +1,7 @@
 """Validates the values in a history against docs/reference/history-format.md, so that checkers can rely on their types."""
 
+from collections import defaultdict
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -96,6 +98,10 @@ _ANSWERS = {
 }
 """Maps each client operation to the type of its successful completion. `_REQUESTS` has the types of invocations."""
 
+_KINDS: dict[str, dict[str, Any]] = {"invoke": _REQUESTS, "ok": _ANSWERS}
+
+CHUNK_EVENTS = 1024
+
 _LOOK = _event(Any, _Looked)
 _OBSERVED = {
     "replica": _event(dict[str, Ids], _Looked),
@@ -124,10 +130,27 @@ def check_shape(history: History, *, any_values: bool = False) -> None:
         if event.process == NEMESIS and event.f == "left-out":
             _check(event, _OMITTED)
     if not history.read_by_kernels:
-        kinds: dict[str, dict[str, Any]] = {"invoke": _REQUESTS, "ok": _ANSWERS}
-        for event in history.events:
-            if event.type in kinds and event.process not in (NEMESIS, PROBE):
-                _check(event, _REQUEST if any_values else kinds[event.type].get(event.f, _REQUEST))
+        events = iter(history.events)
+        while chunk := [*islice(events, CHUNK_EVENTS)]:
+            _client_events(chunk, any_values=any_values)
+
+
+def _client_events(events: list[Op], *, any_values: bool) -> None:
+    """Checks all events of one kind in a single call, because a call for each event takes twice as long."""
+    groups: defaultdict[tuple[str, str], list[Op]] = defaultdict(list)
+    for event in events:
+        if event.process not in (NEMESIS, PROBE):
+            groups[event.type, event.f].append(event)
+    wrong: list[tuple[Op, Any]] = []
+    for (type, f), group in groups.items():
+        if type in _KINDS:
+            kind = _REQUEST if any_values else _KINDS[type].get(f, _REQUEST)
+            try:
+                msgspec.convert(group, list[kind], from_attributes=True)
+            except msgspec.ValidationError:
+                wrong += [(event, kind) for event in group]
+    for event, kind in sorted(wrong, key=lambda each: each[0].index):
+        _check(event, kind)
 
 
 def _harness_operation(o: Operation) -> None:

@@ -15,7 +15,7 @@ The guarantee has these options:
 - `seconds_max` limits the time from the last heal until all replicas agree (checkers/health/agreement.py).
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import Any, cast
 
@@ -394,11 +394,11 @@ def _lost_hints(
             undecided.append(f"{target} was not observed after the heal, but a hint for it existed")
             continue
         graph = graphs.get(key) or Graph(key=key)
-        arrived = _find_arrived_ids(history, graph, quiet, target)
+        arrived = _select_arrived_ids(history, graph, quiet, target, hints)
         lost: dict[Any, _Holders] = {}
         late: dict[Any, _Holders] = {}
         for id, holders in hints.items():
-            if arrived is None or id in arrived:
+            if id in arrived:
                 counts.hints_delivered += len(holders)
                 continue
             ends = [quiet.hints.get(holder or "") for holder in holders]
@@ -424,21 +424,25 @@ def _lost_hints(
     return found
 
 
-def _find_arrived_ids(history: History, graph: Graph, quiet: Stage, target: str) -> set[Any] | None:
-    """Returns the ids of a key that the node `target` may have received. None means that any id is possible."""
+def _select_arrived_ids(
+    history: History, graph: Graph, quiet: Stage, target: str, hinted: Iterable[Any]
+) -> set[Any]:
+    """Returns those of the hinted ids of a key that the node `target` may have received."""
     held, tombstone = quiet.holds(target, graph.key), quiet.has_tombstone(target, graph.key)
     expiry = history.once(Expiry)
     gone = expiry.find_expired_ids(graph)
     lww = str(history.header.guarantees.get("lost_writes") or "").startswith("lww")
     if lww and (held or tombstone or (expiry.forgets_tombstones and (graph.deletes or gone))):
-        return None
-    deleted = graph.first_to_replace((d.index, graph.covers(d)) for d in graph.deletes)
+        return set(hinted)
     # The node may have had a tombstone until a newer write replaced it. The history does not show this, so assume it if
     # the node holds a newer value.
     newest = max((graph.puts[v].index for v in held if v in graph.puts), default=-1)
     sure = tombstone or expiry.forgets_tombstones
     # Include values that may have arrived, but were then replaced or deleted, or expired.
-    return graph.closure(held) | gone | {id for id, since in deleted.items() if sure or newest > since}
+    shown, deleted = graph.shown_by(held), graph.deleted
+    return {
+        id for id in hinted if id in shown or id in gone or (id in deleted and (sure or newest > deleted[id]))
+    }
 
 
 def _healed_ns(history: History, before: int) -> int:

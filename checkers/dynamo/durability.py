@@ -6,6 +6,8 @@ A write is acknowledged once it has W copies, including hints on other nodes. On
 home replicas must hold the write or a newer value.
 """
 
+from typing import Any
+
 import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
@@ -34,21 +36,21 @@ class Durability:
         measured = "" if is_guaranteed(history, self.name) else " (which this system does not guarantee)"
         counts, found = DurabilityCounts(), Findings(self.rank)
         for key, graph in version_graphs(history).items():
-            acknowledged = [op for _, op in graph.list_acknowledged_puts()]
-            if not acknowledged or any(put.invoke.meta.get("ttl_seconds") for put in graph.puts.values()):
+            acknowledged = graph.acknowledged
+            if not acknowledged or graph.expiring:
                 continue
             counts.acknowledged += len(acknowledged)
             nodes = at_home.get(key) or []
             if silent or key in waiting or not nodes or any(n not in quiet.replicas for n in nodes):
                 continue
-            holds = {n: graph.closure(quiet.holds(n, key)) for n in nodes}
-            gone = graph.closure(v for d in graph.deletes for v in graph.covers(d))
+            holds = {n: graph.shown_by(quiet.holds(n, key)) for n in nodes}
             counts.judged += len(acknowledged)
-            for put in acknowledged:
-                id = put.invoke.value
+            kept = acknowledged.keys() - graph.deleted.keys()
+            for id in set[Any]().union(*(kept - shown for shown in holds.values())):
+                put = acknowledged[id]
                 wanted = min(_copies_wanted(put, asked), len(nodes))
                 has = {n: id in holds[n] for n in nodes}
-                if id not in gone and sum(has.values()) < wanted:
+                if sum(has.values()) < wanted:
                     found.add("too-few-copies", [put.index], _explain, history, put, has, wanted, measured)
         undecided = ""
         if counts.judged == 0:

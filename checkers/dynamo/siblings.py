@@ -14,7 +14,7 @@ import msgspec
 
 from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.resurrection import old_value
-from sunder.checkers.registers.version_graph import Descent, Graph, Reply, version_graphs
+from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
 
@@ -41,13 +41,13 @@ class Siblings:
         counts, found = SiblingCounts(), Findings(self.rank)
         waiting: list[str] = []
         for graph in version_graphs(history).values():
-            for reply in graph.replies:
-                counts.replies += 1
-                counts.replies_with_siblings += len(reply.ids) > 1
-                counts.siblings_max = max(counts.siblings_max, len(reply.ids))
+            several = [reply for reply in graph.replies if len(reply.ids) > 1]
+            counts.replies += len(graph.replies)
+            counts.replies_with_siblings += len(several)
+            counts.siblings_max = max([counts.siblings_max, *(len(r.ids) for r in several or graph.replies)])
             wrong = Findings(self.rank) if graph.truncated else found
-            wrong.include(duplicates(((r.op, r.ids) for r in graph.replies), graph.puts, "sibling"))
-            _find_false_concurrency(graph, wrong)
+            wrong.include(duplicates(((r.op, r.ids) for r in several), graph.puts, "sibling"))
+            _find_false_concurrency(graph, several, wrong)
             # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
             agreed = history.header.has_quorums or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
@@ -64,28 +64,25 @@ class Siblings:
         return conclude(history, self, found, waiting, counts=counts)
 
 
-def _find_false_concurrency(graph: Graph, wrong: Findings) -> None:
+def _find_false_concurrency(graph: Graph, replies: list[Reply], wrong: Findings) -> None:
     """Finds replies that contain a value together with a newer value that replaced it."""
-    covers = Descent(graph)
-    index = {id: put.index for id, put in graph.puts.items()}
+    covers, puts = graph.descent, graph.puts
     found: set[tuple[Any, Any]] = set()
     before: set[Any] = set()
-    for reply in graph.replies:
-        if len(reply.ids) < 2:
+    for reply in replies:
+        if not (ancestors := covers.find_replaced(reply.ids, reply.ids)):
             continue
-        here = {v for v in reply.ids if v in index}
-        new = here - before  # the others were in the previous reply, so they are already compared
-        before = ancestors = here
-        if len(new) * len(here) > len(index):
-            # Finding all ancestors at once is faster than checking many pairs.
-            ancestors = here & graph.closure(v for w in here for v in graph.contexts.get(w, ()))
+        here = set(reply.ids)
+        new, before = (
+            here - before,
+            here,
+        )  # the others were in the previous reply, so they are already compared
         for ancestor in ancestors:
             for write in here if ancestor in new else new:
                 pair = write, ancestor
-                # A put can only replace earlier puts.
-                if index[write] > index[ancestor] and pair not in found and covers(write, ancestor):
+                if pair not in found and covers(write, ancestor):
                     found.add(pair)
-                    witness = reply.op.index, index[write], index[ancestor]
+                    witness = reply.op.index, puts[write].index, puts[ancestor].index
                     wrong.add("false-concurrency", witness, _explain_false_siblings, graph, reply, *pair)
 
 
@@ -113,12 +110,11 @@ def _find_unresolved_siblings(graph: Graph, final: Operation) -> list[Anomaly]:
 
     If the read also shows the value of this write, `_find_false_concurrency` reports the old value.
     """
-    past = graph.closure(v for id in final.value for v in graph.contexts.get(id, ()))
     known = [v for v in dict.fromkeys(final.value) if v in graph.puts]
-    covered = graph.find_replacing_writes()
+    past = set(graph.descent.find_replaced(known, known))
     found: list[Anomaly] = []
     for v in known:
-        write = covered.get(v)
+        write = graph.replacing_writes.get(v)
         if write is not None and write.end < final.index and v not in past:
             others: list[Step] = [(graph.puts[w], f"wrote another sibling of {v}") for w in known if w != v]
             found.append(old_value("unresolved", "Unresolved sibling", graph, final, v, write, others[:1]))

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise
+from operator import attrgetter
 from typing import Any, cast
 
 import msgspec
@@ -198,16 +200,16 @@ def _hindered_clients(history: History) -> Iterator[tuple[int, int]]:
 
 def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     """Groups operations by their kind. Returns nothing if there is only one."""
-    found: dict[str, list[Operation]] = {}
+    found: defaultdict[str, list[Operation]] = defaultdict(list)
     for op in operations:
-        found.setdefault(_kind(op), []).append(op)
+        found[_kind(op) if op.f == "txn" else op.f].append(op)
     return found if len(found) > 1 else {}
 
 
 def _kind(op: Operation) -> str:
-    """Returns the name of an operation. Transactions have several kinds, because a database may refuse only some of them."""
+    """Returns the kind of a transaction. There are several, because a database may refuse only some of them."""
     asked: Any = op.invoke.value
-    if op.f != "txn" or type(asked) is not list:
+    if type(asked) is not list:
         return op.f
     steps = cast("list[Any]", asked)
     if all(type(step) is list and step[:1] == ["r"] for step in steps):
@@ -241,16 +243,15 @@ def _explain_unmeasured_outage(
 
 def _mean_gap_ns(operations: Sequence[Operation]) -> int:
     """Returns the average time between two successes. Leaves out the longest one, which may be the outage."""
-    times = sorted(op.end_ns for op in operations if op.type == "ok")
-    gaps = sorted(later - earlier for earlier, later in pairwise(times))
-    usual = gaps[:-1] or gaps
-    return sum(usual) // len(usual) if usual else 0
+    times = sorted([op.end_ns for op in operations if op.type == "ok"])
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    return (sum(gaps) - max(gaps)) // (len(gaps) - 1) if len(gaps) > 1 else sum(gaps)
 
 
 def _is_reliable(operations: Sequence[Operation], faults: Sequence[Fault]) -> bool:
     """Whether all of these operations succeeded before the first fault."""
-    early = [op.type for op in operations if faults and op.end_ns < faults[0].op.invoke.time]
-    return {*early} == {"ok"}
+    first_ns = faults[0].op.invoke.time if faults else None
+    return first_ns is not None and {op.type for op in operations if op.end_ns < first_ns} == {"ok"}
 
 
 def _outages(
@@ -258,22 +259,22 @@ def _outages(
 ) -> Iterator[Outage]:
     """Yields all outages, including those before the first fault. `only` names the kind of the operations if all are of
     one kind."""
-    served = sorted((op.end_ns, op.index, op) for op in operations if op.type == "ok")
+    served = sorted([op for op in operations if op.type == "ok"], key=attrgetter("end_ns"))
     if not served:
         return
-    last_ns = max(op.end_ns for op in operations)
+    last_ns = max(map(attrgetter("end_ns"), operations))
     gaps: list[tuple[int, int, Operation, Operation | None]] = [
-        (begin[0], end[0], begin[2], end[2])
-        for begin, end in pairwise(served)
-        if end[0] - begin[0] >= shortest_ns
+        (before.end_ns, after.end_ns, before, after)
+        for before, after in pairwise(served)
+        if after.end_ns - before.end_ns >= shortest_ns
     ]
-    if last_ns - served[-1][0] >= shortest_ns:
-        gaps.append((served[-1][0], last_ns, served[-1][2], None))
+    if last_ns - served[-1].end_ns >= shortest_ns:
+        gaps.append((served[-1].end_ns, last_ns, served[-1], None))
     waiting: list[list[Operation]] = [[] for _ in gaps]
-    ends = [end for _, end, _, _ in gaps]
-    for op in operations:
+    begins, ends = [*(gap[0] for gap in gaps), sys.maxsize], [gap[1] for gap in gaps]
+    for op in operations if gaps else ():
         gap = bisect_right(ends, op.invoke.time)
-        while gap < len(gaps) and gaps[gap][0] < op.end_ns:
+        while begins[gap] < op.end_ns:
             waiting[gap].append(op)
             gap += 1
     clients = history.header.config.get("concurrency")
@@ -351,11 +352,10 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
     latencies: list[list[int]] = [[] for _ in range(len(times) + 1)]
     for op in operations:
         if op.possible:  # a client that is refused at once does not wait
+            began_ns = op.invoke.time
             # Operations that were running when the first fault struck belong to this fault.
-            struck_by_first = bool(times) and op.end_ns > times[0]
-            latencies[max(bisect_right(times, op.invoke.time), struck_by_first)].append(
-                op.end_ns - op.invoke.time
-            )
+            period = bisect_right(times, began_ns) or (bool(times) and op.end_ns > times[0])
+            latencies[period].append(op.end_ns - began_ns)
     return [
         round(sorted(each)[-(-len(each) * 99 // 100) - 1] / 1e6, 3) if each else None for each in latencies
     ]

@@ -81,7 +81,7 @@ class LostWrites:
         missing: list[Any] = []
         undecided: list[str] = []
         for graph in _all_graphs(history, state):
-            counts.acknowledged += sum(1 for _ in graph.list_acknowledged_puts())
+            counts.acknowledged += len(graph.acknowledged)
             _find_impossible_values(graph, state, found)
             lost = _find_lost_puts(graph, state, expiry)
             if mode != "causal":
@@ -206,15 +206,14 @@ class _FinalState:
         """Returns the ids of the values that still exist at the end."""
         return {id for look in self.looks(graph) for id in look.ids}
 
-    def sightings(self, graph: Graph) -> Iterable[tuple[Operation, list[Any]]]:
-        """Yields each operation that showed values of the key, with the ids of these values. Replies to clients come
+    def sightings(self, graph: Graph) -> list[Reply]:
+        """Returns each operation that showed values of the key, with the ids of these values. Replies to clients come
         first, then observations of nodes.
         """
-        for reply in graph.replies:
-            yield reply.op, list(reply.ids)
-        for s in self.stages:
-            for node, o in s.replicas.items():
-                yield o, s.holds(node, graph.key)
+        seen = [
+            Reply(o, tuple(s.holds(node, graph.key))) for s in self.stages for node, o in s.replicas.items()
+        ]
+        return graph.replies + seen
 
     def doubt(self, key: Any, finals: Sequence[Operation]) -> str:
         """Says why a write that seems lost may still exist. `finals` are the successful final reads of the key."""
@@ -254,14 +253,14 @@ def _final_nodes(history: History) -> set[str]:
 
 def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -> None:
     """Finds ids that were read even though their put failed or no client ever wrote them."""
-    known = set[Any]()
-    for op, seen in state.sightings(graph):
-        for id in seen:
-            put = graph.puts.get(id)
-            late = put is None or put.index > op.end
-            if id not in known and (late or (put is not None and put.type == "fail")):
+    known, begun = set[Any](), graph.begun
+    for reply in state.sightings(graph):
+        op = reply.op
+        for id in reply.ids:
+            if (id not in begun or begun[id] > op.end) and id not in known:
                 known.add(id)
-                kind = "phantom" if late else "failed-but-visible"
+                put = graph.puts.get(id)
+                kind = "phantom" if put is None or put.index > op.end else "failed-but-visible"
                 found.add(kind, [o.index for o in (op, put) if o], impossible_value, op, graph.key, id, put)
 
 
@@ -271,9 +270,8 @@ def _find_lost_puts(graph: Graph, state: _FinalState, expiry: Expiry) -> list[An
 
 
 def _find_uncovered_puts(graph: Graph, visible: set[Any], expired: set[Any]) -> list[Any]:
-    covered = graph.closure(visible) | expired
-    covered |= graph.closure(v for delete in graph.deletes for v in graph.covers(delete))
-    return [id for id, _ in graph.list_acknowledged_puts() if id not in covered]
+    shown, deleted = graph.shown_by(visible), graph.deleted
+    return [id for id in graph.acknowledged if not (id in deleted or id in shown or id in expired)]
 
 
 def _lost_to_older(graph: Graph, state: _FinalState, expiry: Expiry, lost: list[Any]) -> list[Any]:

@@ -74,7 +74,7 @@ def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> d
     home replica that had already accepted the value.
     """
     if mode == "causal":
-        return graph.find_replacing_writes()
+        return graph.replacing_writes
     found: dict[Any, Operation] = {}
     for delete in sorted((d for d in graph.deletes if d.type == "ok"), key=lambda d: d.end):
         for v in graph.covers(delete):
@@ -87,7 +87,7 @@ def _find_replacing_writes(graph: Graph, mode: str, at_home: Sequence[str]) -> d
 
 def _visible_again(graph: Graph, covered: dict[Any, Operation], after: Stage) -> list[Anomaly]:
     """Finds replaced values that are still visible. Reports each value once, for the first operation that shows it."""
-    looks = [(r.op, list(r.ids)) for r in graph.replies if r.op.f == "get" and r.op.meta.get("final")]
+    looks = [(r.op, list(r.ids)) for r in graph.finals if r.op.value is not None]
     if graph.final is not None:
         looks += [
             (o, after.holds(node, graph.key))

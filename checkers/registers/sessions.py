@@ -9,7 +9,10 @@ Source: Terry et al., "Session guarantees for weakly consistent replicated data"
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,7 +20,7 @@ import msgspec
 from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
-from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
+from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Process
@@ -60,7 +63,7 @@ class SessionCounts(msgspec.Struct):
     """The number of violations that are not reported, because the key's vector clock had lost entries."""
 
 
-class Owed(msgspec.Struct, frozen=True):
+class Owed(msgspec.Struct, frozen=True, gc=False):
     """A value that later reads must show, because the operation `source` wrote or returned it.
 
     At least `reach` home replicas hold it.
@@ -109,36 +112,44 @@ def _explain_undecided(counts: SessionCounts, most: Limits) -> str:
 class Frontier:
     """The values that reads must show. An older value is dropped once a newer one is on at least as many replicas."""
 
-    def __init__(self, covers: Descent, excused: dict[Any, int]) -> None:
-        self._covers = covers
-        self._excused = excused
+    def __init__(self, graph: Graph) -> None:
+        self._find_replaced = graph.descent.find_replaced
+        self._excused = graph.removals
         self.musts: dict[Any, Owed] = {}
         self._reach: dict[Any, int] = {}
         """Maps each value to the highest number of home replicas that are known to hold it."""
+        self._reaches: set[int] = set()
 
-    def add(self, musts: list[Owed], now: int) -> None:
-        """Adds the values that an operation showed. The operation ended at the event `now`."""
-        if excused := self._excused:
-            # Reads need not show a value that may have been deleted.
-            for id in [id for id in self.musts if excused.get(id, NEVER) < now]:
-                del self.musts[id]
-            musts = [must for must in musts if excused.get(must.id, NEVER) >= now]
-        for must in musts:
-            if self._reach.get(must.id, -1) < must.reach:
-                self._reach[must.id] = must.reach
-                self._add(must)
+    def add(self, ids: Iterable[Any], reach: int, source: Operation) -> None:
+        """Adds the values that an operation showed. At least `reach` home replicas hold them."""
+        musts, known, excused, now = self.musts, self._reach, self._excused, source.end
+        # Reads need not show a value that may have been deleted.
+        for id in [*musts] if excused else ():
+            if excused.get(id, NEVER) < now:
+                del musts[id]
+        has_grown = False
+        for id in ids:
+            if known.get(id, -1) < reach and excused.get(id, NEVER) >= now:
+                known[id] = reach
+                musts.pop(id, None)
+                musts[id] = Owed(id, reach, source)
+                has_grown = True
+        if has_grown:
+            self._reaches.add(reach)
+            for id in self._find_replaced(musts, musts) if len(self._reaches) == 1 else self._find_outdated():
+                del musts[id]
 
-    def _add(self, must: Owed) -> None:
-        covers = self._covers
-        replaced: list[Any] = []
-        for id, other in self.musts.items():
-            if other.reach >= must.reach and covers(id, must.id):
-                return
-            if other.reach <= must.reach and (id == must.id or covers(must.id, id)):
-                replaced.append(id)
-        for id in replaced:
-            del self.musts[id]
-        self.musts[must.id] = must
+    def _find_outdated(self) -> list[Any]:
+        """Returns the values that a value on at least as many replicas has replaced."""
+        musts = self.musts.values()
+        return [
+            id
+            for reach in self._reaches
+            for id in self._find_replaced(
+                [must.id for must in musts if must.reach == reach],
+                [must.id for must in musts if must.reach >= reach],
+            )
+        ]
 
 
 class _Judge:
@@ -159,10 +170,10 @@ class _Judge:
         self._most = most
         self._counts = counts
         self._found = found
-        self._covers = Descent(graph)
-        self._excused = graph.removals()
-        self._sessions: dict[Process, Frontier] = {}
-        self._all = Frontier(self._covers, self._excused)
+        self._find_missing = graph.descent.find_missing
+        self._excused = graph.removals
+        self._sessions: defaultdict[Process, Frontier] = defaultdict(lambda: Frontier(graph))
+        self._all = Frontier(graph)
         self._reach_max = -1
         """The highest number of home replicas that are known to hold the same value."""
         self._owed: dict[Any, list[Owed]] = {}
@@ -171,7 +182,7 @@ class _Judge:
         self._owed_number = 0
         self._cut_short = False
         self._deletes = [delete for delete in graph.deletes if delete.type == "ok"]
-        first = sorted(self._deletes, key=lambda delete: delete.end)
+        first = sorted(self._deletes, key=attrgetter("end"))
         self._removed = graph.first_to_replace((delete.end, graph.covers(delete)) for delete in first)
         """Maps each deleted value to the event at which the first of its deletes ended."""
         self._reported: set[tuple[str, Any]] = set()
@@ -179,50 +190,46 @@ class _Judge:
         self._compared = 0
 
     def run(self) -> None:
-        began: dict[int, tuple[list[Owed], int]] = {}
-        for _, step, op in sorted(_steps(self._graph), key=lambda s: s[:2]):
-            if step == ANSWERED:
+        began: dict[int, tuple[dict[Any, Owed], int]] = {}
+        """What all clients knew when a read began."""
+        for event, op in _order_events(self._graph):
+            if event == op.index:
                 if op.f == "get":
-                    self._read(op, *began.pop(op.index))
-                self._tell(op)
-            elif op.f == "get":
-                began[op.index] = list(self._all.musts.values()), self._reach_max
-            elif op.possible:
-                self._owe(op)
+                    began[event] = self._all.musts.copy(), self._reach_max
+                else:
+                    self._owe(op)
+            else:
+                self._judge_answer(op, began.pop(op.index, None))
             if self._cut_short:
                 self._counts.cut_short_keys += 1
                 break
 
-    def _select_known_ids(self, op: Operation) -> list[Any]:
-        """Returns the ids in an answer. Leaves out ids that had not been written yet, because another checker reports
-        them.
-        """
-        shown = op.value if op.f == "get" else op.meta.get("returned")
-        graph = self._graph
-        return [v for v in dict.fromkeys(shown or ()) if v in graph.contexts and graph.puts[v].index < op.end]
-
-    def _tell(self, op: Operation) -> None:
-        """Remembers what this operation wrote or returned, because later reads must show it."""
-        reach = self._guarantee.reach(op)
-        session = self._sessions.setdefault(self._session(op), Frontier(self._covers, self._excused))
-        shown = self._select_known_ids(op) if op.f != "get" or self._guarantee.blocking else []
-        if op.f == "put":
-            shown.append(op.invoke.value)
-        musts = [Owed(id, reach, op) for id in shown]
-        session.add(musts, op.end)
-        self._all.add(musts, op.end)
-        if musts:
-            self._reach_max = max(self._reach_max, reach)
-        self._cut_short |= max(len(session.musts), len(self._all.musts)) > self._most.side_by_side
+    def _judge_answer(self, op: Operation, began: tuple[dict[Any, Owed], int] | None) -> None:
+        """Judges a read. Remembers what any operation wrote or returned, because later reads must show it."""
+        reach, session = self._guarantee.reach(op), self._sessions[self._session(op)]
+        # Leave out ids that had not been written yet, because another checker reports them.
+        begun, end = self._graph.begun, op.end
+        answer = op.meta.get("returned") if began is None else op.value
+        shown = {id: None for id in answer or () if begun.get(id, NEVER) < end}
+        if began is not None:
+            self._read(op, shown, self._guarantee.n - reach, session, *began)
+            if not self._guarantee.blocking:
+                shown = {}
+        elif op.f == "put":
+            shown[op.invoke.value] = None
+        session.add(shown, reach, op)
+        self._all.add(shown, reach, op)
+        if shown and reach > self._reach_max:
+            self._reach_max = reach
+        most = self._most.side_by_side
+        if len(session.musts) > most or len(self._all.musts) > most:
+            self._cut_short = True
 
     def _owe(self, put: Operation) -> None:
-        session = self._sessions.get(self._session(put))
-        if session is None or not session.musts:
-            return
-        replaced = self._covers.shown_by(self._graph.contexts[put.invoke.value])
-        if owed := [m for m in session.musts.values() if not replaced(m.id)]:
-            self._owed[put.invoke.value] = owed
-            self._owed_number += len(owed)
+        musts, id = self._sessions[self._session(put)].musts, put.invoke.value
+        if missing := self._find_missing(musts, self._graph.contexts[id]):
+            self._owed[id] = [musts[v] for v in missing]
+            self._owed_number += len(missing)
             self._cut_short |= self._owed_number > OWED_MAX
 
     def _report(
@@ -241,46 +248,66 @@ class _Judge:
             witness = [op.index for op in (read, source, put, later) if op is not None]
             self._found.add(kind, witness, explain_session, kind, read, source, put, later)
 
-    def _read(self, read: Operation, began: list[Owed], reach_max: int) -> None:
-        shown = self._select_known_ids(read)
-        shows = self._covers.shown_by(shown)
-        guarantee = self._guarantee
-        enough = guarantee.n - guarantee.reach(read)
+    def _read(
+        self,
+        read: Operation,
+        shown: Collection[Any],
+        enough: int,
+        session: Frontier,
+        began: Mapping[Any, Owed],
+        reach_max: int,
+    ) -> None:
         """If more than `enough` home replicas hold a value, the read has asked at least one of them."""
         self._counts.reads += 1
         self._counts.reads_judged += 0 <= reach_max > enough
-
-        def lacks(must: Owed) -> bool:
-            return must.reach > enough and self._excused.get(must.id, NEVER) > read.end and not shows(must.id)
-
-        session = self._sessions.get(self._session(read))
-        for must in filter(lacks, session.musts.values() if session is not None else ()):
+        for must in self._find_lacking(read, shown, enough, session.musts.values()):
             own = self._session(self._graph.puts[must.id]) == self._session(read)
             kind = "read-your-writes" if own else "monotonic-reads"
             self._report(kind, (read.process, must.id), read, must.source, must.id)
         for id in shown:
             if self._removed.get(id, NEVER) < read.index:
                 self._report_undone_delete(read, id, enough)
-        if lacking := [*filter(lacks, began)]:
-            if guarantee.regular:
+        if lacking := self._find_lacking(read, shown, enough, began.values()):
+            if self._guarantee.regular:
                 for must in lacking:
                     self._report("stale-read", must.id, read, must.source, must.id)
-            self._out_of_order(read, shown, lacks)
+            self._out_of_order(read, shown, enough)
+
+    def _find_lacking(
+        self, read: Operation, shown: Collection[Any], enough: int, musts: Iterable[Owed]
+    ) -> list[Owed]:
+        """Returns the values that the read had to show, but neither shows nor has replaced."""
+        due = self._select_due(read, shown, enough, musts)
+        return [due[id] for id in self._find_missing(due, shown)] if due else []
+
+    def _select_due(
+        self, read: Operation, shown: Collection[Any], enough: int, musts: Iterable[Owed]
+    ) -> dict[Any, Owed]:
+        """Returns the values that the read had to show, except those in `shown`."""
+        due: dict[Any, Owed] = {}
+        for must in musts:
+            if must.id not in shown and must.reach > enough and self._excused.get(must.id, NEVER) > read.end:
+                due[must.id] = must
+        return due
 
     def _report_undone_delete(self, read: Operation, id: Any, enough: int) -> None:
         """Reports that the read shows the value `id`, although a delete had removed it before."""
-        for delete in self._deletes:
+        first, last = (
+            bisect_left(self._deletes, index, key=attrgetter("index"))
+            for index in (self._graph.deleted[id], read.index)
+        )
+        for delete in self._deletes[first:last]:
             own = self._session(delete) == self._session(read)
             if (
                 delete.end < read.index
                 and (own or self._guarantee.regular)
                 and self._guarantee.reach(delete) > enough
-                and self._covers.shown_by(self._graph.covers(delete))(id)
+                and not self._find_missing((id,), self._graph.covers(delete))
             ):
                 kind, subject = ("read-your-writes", (read.process, id)) if own else ("stale-read", id)
                 self._report(kind, subject, read, delete, id)
 
-    def _out_of_order(self, read: Operation, shown: list[Any], lacks: Callable[[Owed], bool]) -> None:
+    def _out_of_order(self, read: Operation, shown: Collection[Any], enough: int) -> None:
         """Reports values that became visible out of order: the read shows a value, but lacks an older one that its writer
         knew.
         """
@@ -293,8 +320,8 @@ class _Judge:
             if id not in below or (put := self._graph.puts[id]).process == read.process:
                 continue
             self._compared += len(owed)
-            for must in owed:
-                if must.source.end < read.index and lacks(must):
+            for must in self._select_due(read, below, enough, owed).values():
+                if must.source.end < read.index:
                     own = self._session(self._graph.puts[must.id]) == self._session(put)
                     kind = "monotonic-writes" if own else "writes-follow-reads"
                     self._report(kind, (id, must.id), read, must.source, must.id, put)
@@ -342,20 +369,10 @@ def explain_session(
     return anomaly(kind, key, message, steps)
 
 
-BEGAN, ANSWERED = 0, 1
-
-
-def _steps(graph: Graph) -> Iterator[tuple[int, int, Operation]]:
-    """Yields the start of each read and put, and the end of each acknowledged operation, as (event, BEGAN or ANSWERED,
-    operation)."""
-    for reply in graph.replies:
-        if reply.op.f == "get":
-            yield reply.op.index, BEGAN, reply.op
-            yield reply.op.end, ANSWERED, reply.op
-    for put in graph.puts.values():
-        yield put.index, BEGAN, put
-        if put.type == "ok":
-            yield put.end, ANSWERED, put
-    for delete in graph.deletes:
-        if delete.type == "ok":
-            yield delete.end, ANSWERED, delete
+def _order_events(graph: Graph) -> list[tuple[int, Operation]]:
+    """Returns the start of each read and put, and the end of each acknowledged operation, as (event, operation)."""
+    reads = [reply.op for reply in graph.replies if reply.op.f == "get"]
+    puts = [put for put in graph.puts.values() if put.possible]
+    events = [(op.index, op) for op in reads + puts]
+    events += [(op.end, op) for op in reads + puts + graph.deletes if op.type == "ok"]
+    return sorted(events, key=itemgetter(0))

@@ -7,12 +7,12 @@ neither the written value nor a newer one.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers.sessions import Frontier, Owed
-from sunder.checkers.registers.version_graph import Descent, Graph, version_graphs
+from sunder.checkers.registers.sessions import Frontier
+from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.verdict import Verdict, conclude
 from sunder.history.history import NEVER, History, Operation
 
@@ -81,9 +81,9 @@ def _percentiles(ordered: list[int]) -> dict[str, int]:
 
 def _reads(graph: Graph, has_siblings: bool) -> Iterator[MeasuredRead]:
     """Measures some reads of a key, evenly spaced. Skips reads that began before any write was acknowledged."""
-    puts = sorted((put for _, put in graph.list_acknowledged_puts()), key=lambda put: put.end)
+    puts = sorted(graph.acknowledged.values(), key=attrgetter("end"))
     missed = (_missed_siblings if has_siblings else _missed_in_register)(graph, puts)
-    reads = sorted((reply.op for reply in graph.replies if reply.op.f == "get"), key=lambda op: op.index)
+    reads = [reply.op for reply in graph.replies if reply.op.f == "get"]
     for read in reads[:: -(-len(reads) // READS_MAX) or 1]:
         if puts and puts[0].end < read.index:
             missing = missed(read)
@@ -120,25 +120,28 @@ def _missed_in_register(graph: Graph, puts: list[Operation]) -> Missed:
 
 
 def _missed_siblings(graph: Graph, puts: list[Operation]) -> Missed:
-    covers, gone = Descent(graph), graph.removals()
-    frontier = Frontier(covers, gone)
+    covers, gone = graph.descent, graph.removals
+    frontier = Frontier(graph)
     """The acknowledged puts that have not been replaced so far."""
-    later = deque(puts)
+    added = 0
 
     def find_missed_writes(read: Operation) -> list[Operation]:
-        while later and later[0].end < read.index:
-            put = later.popleft()
-            frontier.add([Owed(put.invoke.value, 0, put)], put.end)
+        nonlocal added
+        ended = bisect_left(puts, read.index, added, key=attrgetter("end"))
+        if ended > added:
+            frontier.add([put.invoke.value for put in puts[added:ended]], 0, puts[ended - 1])
+            added = ended
         found: list[Operation] = []
-        shown = covers.shown_by(read.value)
+        shown = set(read.value)
         todo = list(frontier.musts)
         seen = set(todo)
         while todo and len(found) < VERSIONS_MAX:
             id = todo.pop()
-            if shown(id):
+            # If a value is shown or may be gone, the same is true for all values that it replaced.
+            if gone.get(id, NEVER) <= read.end or not covers.find_missing((id,), shown):
                 continue
             put = graph.puts[id]
-            if put.type == "ok" and put.end < read.index and gone.get(id, NEVER) > read.end:
+            if put.type == "ok" and put.end < read.index:
                 found.append(put)
             below = [v for v in graph.contexts.get(id, ()) if v not in seen]
             seen.update(below)

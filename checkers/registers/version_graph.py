@@ -4,18 +4,22 @@ A write replaces the values in its context, which lists what its client had read
 have taken effect (ok and info). The servers' own clocks are ignored, because they may be wrong.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Set
+from functools import cached_property
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import msgspec
 
 from sunder.checkers.verdict import Undecidable, get_guarantee_options
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 
 T = TypeVar("T")
 
 
-class Reply(msgspec.Struct, frozen=True):
+class Reply(msgspec.Struct, frozen=True, gc=False):
     """The ids that a successful get or write returned."""
 
     op: Operation
@@ -26,8 +30,11 @@ class Reply(msgspec.Struct, frozen=True):
         return self.op.end
 
 
-class Graph(msgspec.Struct, kw_only=True):
-    """All client operations on one key. Do not change a finished graph, because several checkers use it."""
+class Graph(msgspec.Struct, kw_only=True, dict=True):
+    """All client operations on one key.
+
+    Several checkers use a finished graph, and share what it computes. So change neither the graph nor its results.
+    """
 
     key: Any
     puts: dict[Any, Operation] = msgspec.field(default_factory=dict[Any, Operation])
@@ -43,6 +50,8 @@ class Graph(msgspec.Struct, kw_only=True):
     final_tried: bool = False
     truncated: bool = False
     """Whether the store reported that it had removed entries from the key's vector clock."""
+
+    _closures: dict[frozenset[Any], Set[Any]] = {}
 
     def add(self, op: Operation) -> None:
         """Adds the next operation on the key. Raises ReusedId if another put wrote the same id."""
@@ -64,19 +73,41 @@ class Graph(msgspec.Struct, kw_only=True):
 
     def _add_put(self, op: Operation) -> None:
         id = op.invoke.value
-        if id in self.puts:
+        puts = self.puts
+        if id in puts:
             raise ReusedId(
                 f"key {self.key!r}: id {id!r} was put twice (events {self.puts[id].index} and {op.index})"
             )
         if op.possible:
             # Ignore ids that had not been put yet, because `lost_writes` reports them.
-            self.contexts[id] = tuple(v for v in dict.fromkeys(context(op)) if v in self.puts)
-        self.puts[id] = op
+            self.contexts[id] = tuple(filter(puts.__contains__, dict.fromkeys(context(op))))
+        puts[id] = op
 
     @property
     def final(self) -> Operation | None:
         """The last successful final read."""
         return self.finals[-1].op if self.finals else None
+
+    @cached_property
+    def acknowledged(self) -> dict[Any, Operation]:
+        """The acknowledged puts by id, in the order in which they began."""
+        return {id: put for id, put in self.puts.items() if put.type == "ok"}
+
+    @cached_property
+    def begun(self) -> dict[Any, int]:
+        """Maps the id of each put that may have taken effect to the event at which the put began."""
+        return {id: put.index for id, put in self.puts.items() if put.possible}
+
+    @cached_property
+    def descent(self) -> Descent:
+        return Descent(self)
+
+    def shown_by(self, held: Iterable[Any]) -> Set[Any]:
+        """Returns the `closure` of the values that a node holds. Computes it once for all nodes that agree."""
+        held = frozenset(held)
+        if held not in self._closures:
+            self._closures[held] = self.closure(held)
+        return self._closures[held]
 
     def closure(self, starts: Iterable[Any]) -> set[Any]:
         """Returns the given ids and everything that they replaced, directly or indirectly."""
@@ -96,7 +127,8 @@ class Graph(msgspec.Struct, kw_only=True):
             return () if write.meta.get("observed") is False else (write.invoke.value,)
         if write.f == "put":
             return self.contexts.get(write.invoke.value, ())
-        return tuple(v for v in context(write) if v in self.puts and self.puts[v].index < write.index)
+        puts, index = self.puts, write.index
+        return tuple([v for v in context(write) if v in puts and puts[v].index < index])
 
     def first_to_replace(self, writes: Iterable[tuple[T, Iterable[Any]]]) -> dict[Any, T]:
         """Maps each replaced id to the first write that replaced it, directly or through other writes.
@@ -104,88 +136,115 @@ class Graph(msgspec.Struct, kw_only=True):
         `writes` lists the writes in order, each with the ids that it replaced directly.
         """
         found: dict[Any, T] = {}
+        contexts = self.contexts
         for write, replaced in writes:
-            todo = list(replaced)
+            todo = [*replaced]
             while todo:
                 id = todo.pop()
                 if id not in found:
                     found[id] = write
-                    todo += self.contexts.get(id, ())
+                    todo += contexts.get(id, ())
         return found
 
-    def find_replacing_writes(self) -> dict[Any, Operation]:
+    @cached_property
+    def replacing_writes(self) -> dict[Any, Operation]:
         """Maps each replaced id to the first acknowledged write that replaced it, directly or through other writes."""
-        writes = [op for _, op in self.list_acknowledged_puts()] + [d for d in self.deletes if d.type == "ok"]
-        return self.first_to_replace((w, self.covers(w)) for w in sorted(writes, key=lambda w: w.end))
+        writes = [*self.acknowledged.values(), *(d for d in self.deletes if d.type == "ok")]
+        writes.sort(key=attrgetter("end"))
+        return self.first_to_replace(zip(writes, map(self.covers, writes), strict=True))
 
+    @cached_property
+    def deleted(self) -> dict[Any, int]:
+        """Maps each id to the first event at which it may have been deleted."""
+        return self.first_to_replace((delete.index, self.covers(delete)) for delete in self.deletes)
+
+    @cached_property
+    def expiring(self) -> list[Any]:
+        """The ids of the puts that have a time to live. Includes failed puts."""
+        return [id for id, put in self.puts.items() if put.invoke.meta.get("ttl_seconds")]
+
+    @cached_property
     def removals(self) -> dict[Any, int]:
         """Maps each id to the first event at which it may have been deleted or have expired."""
-        removals = [(delete.index, self.covers(delete)) for delete in self.deletes]
-        removals += [
-            (self.puts[id].index, (id,))
-            for id in self.contexts
-            if self.puts[id].invoke.meta.get("ttl_seconds")
-        ]
-        return self.first_to_replace(sorted(removals))
+        expired = self.first_to_replace((self.begun[id], (id,)) for id in self.expiring if id in self.begun)
+        earlier = {id: index for id, index in expired.items() if index < self.deleted.get(id, NEVER)}
+        return self.deleted | earlier if earlier else self.deleted
 
-    def list_acknowledged_puts(self) -> Iterator[tuple[Any, Operation]]:
-        for id, put in self.puts.items():
-            if put.type == "ok":
-                yield id, put
+
+DEPTH = 256
+"""How many writes `Descent` looks back at first."""
 
 
 class Descent:
-    """Tells whether one write of a key replaced another.
+    """Tells whether one write of a key replaced another, directly or indirectly.
 
-    Nearly every write replaced all older ones, directly or indirectly. So this class stores for each write only the few older
-    writes that it did not replace.
+    The writes that some write replaced are numbered from 1, in the order in which they began. Each write has a bit mask that
+    looks back from it: bit i is set if it replaced the write with the number `older - i`, where `older` is the last
+    number before it. So the mask of a write is the union of the shifted masks of its context.
+
+    Whole masks would need quadratic time and memory. But a write that replaced all of the distant past has a short
+    negative mask. And nearly all questions are about recent writes. So long masks are cut, and are computed again with
+    more bits only if a question needs them.
     """
 
     def __init__(self, graph: Graph) -> None:
-        replaced = {v for context in graph.contexts.values() for v in context}
-        self._number: dict[Any, int] = {}
-        """Maps each replaced write to its number. The writes are numbered in the order in which they began."""
-        self._kept: dict[Any, tuple[int, int, int]] = {}
-        """Maps each write to (older, first, mask), which tells which older writes it replaced.
+        self._contexts = {id: graph.contexts.get(id, ()) for id in graph.puts}
+        replaced = set[Any]().union(*graph.contexts.values())
+        self._numbers = {id: n for n, id in enumerate(filter(replaced.__contains__, graph.puts), start=1)}
+        self._look_back(DEPTH)
 
-        Older writes have numbers below `older`, as in `_number`. The write replaced all of them that have a number
-        below `first`. For the others, bit i of `mask` is set if the write did not replace number `first + i`."""
-        for id in graph.puts:
-            self._kept[id] = self._after(graph.contexts.get(id, ()))
-            if id in replaced:
-                self._number[id] = len(self._number)
+    def _look_back(self, depth: int) -> None:
+        """Computes the first `depth` bits of all masks."""
+        self._depth = NEVER
+        """The number of bits that are right in all masks."""
+        masks: dict[Any, tuple[int, int]] = {}
+        self._masks = masks
+        """Maps each write to (older, mask)."""
+        numbers, older = self._numbers, 0
+        for id, context in self._contexts.items():
+            mask = 0 if older else -1
+            for v in context:
+                before, bits = masks[v]
+                if (distance := older - before - 1) < depth:
+                    mask |= (bits << 1 | 1) << distance
+                else:
+                    self._depth = depth
+            if mask.bit_length() > depth:
+                mask &= (1 << depth) - 1
+                self._depth = depth
+            masks[id] = older, mask
+            older += id in numbers
 
-    def _after(self, context: Iterable[Any]) -> tuple[int, int, int]:
-        """Returns the entry of `_kept` for a write with this context."""
-        first, mask = 0, -1
-        for v in context:
-            older, start, bits = self._kept[v]
-            bits |= -1 << older - start  # `v` cannot have replaced newer writes
-            if v in self._number:
-                bits &= ~(1 << self._number[v] - start)
-            if start > first:
-                first, mask = start, mask >> start - first
-            mask &= bits >> first - start
-        count = len(self._number)
-        mask &= (1 << count - first) - 1
-        skipped = (mask & -mask).bit_length() - 1 if mask else count - first
-        return count, first + skipped, mask >> skipped
+    def find_replaced(self, ids: Collection[Any], writes: Collection[Any]) -> list[Any]:
+        """Returns those of the ids that one of the writes replaced. Both may contain ids that no put wrote."""
+        masks, numbers = self._masks, self._numbers
+        last = union = 0
+        for write in writes:
+            older, mask = masks.get(write, (0, 0))
+            if older > last:
+                last, union = older, union << older - last | mask
+            else:
+                union |= mask << last - older
+        found: list[Any] = []
+        for id in ids:
+            if (distance := last - numbers.get(id, NEVER)) >= 0:
+                if union >> distance & 1:
+                    found.append(id)
+                elif distance >= self._depth:
+                    self._look_back(4 * distance)
+                    return self.find_replaced(ids, writes)
+        return found
+
+    def find_missing(self, ids: Iterable[Any], shown: Collection[Any]) -> list[Any]:
+        """Returns those of the ids that are neither in `shown`, nor replaced by one of its writes."""
+        others = [id for id in ids if id not in shown]
+        if others and (replaced := {*self.find_replaced(others, shown)}):
+            return [id for id in others if id not in replaced]
+        return others
 
     def __call__(self, write: Any, ancestor: Any) -> bool:
-        """Whether `write` replaced `ancestor`, directly or indirectly."""
-        return write in self._kept and self._has_replaced(self._kept[write], ancestor)
-
-    def _has_replaced(self, kept: tuple[int, int, int], ancestor: Any) -> bool:
-        older, first, mask = kept
-        number = self._number.get(ancestor, older)
-        return number < older and (number < first or not mask >> number - first & 1)
-
-    def shown_by(self, ids: Collection[Any]) -> Callable[[Any], bool]:
-        """Returns a function that takes an id. It returns whether `ids` contains this id, or a newer id that replaced
-        it.
-        """
-        kept = self._after(v for v in ids if v in self._kept)
-        return lambda id: id in ids or self._has_replaced(kept, id)
+        """Whether `write` replaced `ancestor`."""
+        return bool(self.find_replaced((ancestor,), (write,)))
 
 
 def context(write: Operation) -> tuple[Any, ...]:
@@ -234,7 +293,7 @@ class Expiry:
         found = self._expired.get(graph.key)
         if found is None:
             found = self._expired[graph.key] = graph.closure(
-                id for id in graph.contexts if self.may_have_expired(graph.puts[id])
+                id for id in graph.expiring if id in graph.contexts and self.may_have_expired(graph.puts[id])
             )
         return found
 

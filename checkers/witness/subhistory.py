@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 
 from sunder.checkers.registers.model import get_written_value
-from sunder.checkers.registers.version_graph import Descent, Graph
+from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.verdict import Anomaly, get_guarantee_options
 from sunder.history.compiled import NoColumns
 from sunder.history.history import NEVER, History, Operation
@@ -167,12 +167,11 @@ class Cut:
         """Returns the deletes that are not in the witness, but may have removed a put of the witness."""
         found: list[Operation] = []
         for key in self.keys.values():
-            covers = Descent(key)
             mine = [id for id, put in key.puts.items() if put.index in self._all]
             found += [
                 d
                 for d in key.deletes
-                if d.index not in self._all and any(map(covers.shown_by(key.covers(d)), mine))
+                if d.index not in self._all and key.descent.find_missing(mine, key.covers(d)) != mine
             ]
         return _few(found, "delete operations outside the witness may have removed its values")
 
@@ -239,8 +238,8 @@ class Cut:
             return stay
         behind = {w for v in gone for w in of.first(v, kept) if w in of.contexts}
         extra = sorted(behind - of.closure(stay), key=lambda v: of.puts[v].index)
-        covers = Descent(of)
-        return stay + [v for v in extra if not any(w != v and covers(w, v) for w in extra)]
+        replaced = of.descent.find_replaced(extra, extra)
+        return stay + [v for v in extra if v not in replaced]
 
     def _look(self, op: Operation, complete: Op, kept: dict[Any, set[Any]]) -> Op:
         """Removes from a node's observation all keys and puts that are not in the new history."""
