@@ -50,6 +50,9 @@ UNCHANGED = "changed nothing"
 FAILURE = "harness-error"
 """The name of an event for an error of sunder. Its value says whether the error ended the run early."""
 
+SHARED_PROCESS = "shared-process"
+"""The name of an observation that says why the clients had no processes of their own, although the rate was high."""
+
 HOLD = "hold_ns"
 """The field of `meta` that says how long a client holds a lock, or keeps a transaction open."""
 

@@ -1,8 +1,11 @@
 """The recorder gives each event its index and time, and checks that clients complete what they invoke."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
 from typing import Any
+
+from msgspec.structs import force_setattr
 
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import NEMESIS, PROBE, Op, Process
@@ -20,9 +23,11 @@ class Recorder:
     """
 
     def __init__(self, journal: MemoryJournal, now_ns: Callable[[], int]) -> None:
-        self._append = journal.append
+        self._journal = journal
         self._now_ns = now_ns
         self._next = 0
+        self._latest_ns = 0
+        self._catch_up: Callable[[], None] | None = None
         self._open: dict[Process, list[Op]] = {}
         self.counts = {"ok": 0, "fail": 0, "info": 0}
         """The number of client operations that ended with each result. An operation with several requests counts once."""
@@ -70,13 +75,54 @@ class Recorder:
                 inner = stack.pop()
                 self._record(inner.complete_as("info", error=f"still running when {op.f} ended"))
         assert stack[-1].f == op.f, f"process {process} completes {op.f!r} while {stack[-1].f!r} is open"
+        self._close(op, stack)
+        return self._record(op)
+
+    def _close(self, op: Op, stack: list[Op]) -> None:
+        """Removes the invocation of this completion from the open operations of its process, and counts the result."""
         asked = stack.pop()
-        if not stack and isinstance(process, int):
+        if stack:
+            return
+        del self._open[op.process]
+        if isinstance(op.process, int):
             self.counts[op.type] += 1
             self.served[op.f] += op.type == "ok"
-            self.writes += op.type == "ok" and asked.value is not None
-            self.answered = (op.type == "ok" and op.node) or self.answered
-        return self._record(op)
+            if op.type == "ok":
+                self.writes += asked.value is not None
+                self.answered = op.node or self.answered
+
+    @contextmanager
+    def merging(self, catch_up: Callable[[], None]) -> Generator[None]:
+        """Calls `catch_up` before each event. It must pass all events that other processes have sent so far to `merge`."""
+        self._catch_up = catch_up
+        try:
+            yield
+        finally:
+            self._catch_up = None
+
+    def merge(self, events: Sequence[Op]) -> int:
+        """Records events of clients in other processes, and sets their indexes. Returns how many operations have begun.
+
+        The events have their times already. An event that is older than the one before it gets the time of that one.
+        An invocation then still precedes its call, because both events were sent before the call began.
+        """
+        begun, latest_ns, stacks = 0, self._latest_ns, self._open
+        for index, op in enumerate(events, self._next):
+            force_setattr(op, "index", index)
+            if op.time < latest_ns:
+                force_setattr(op, "time", latest_ns)
+            latest_ns = op.time
+            if op.type != "invoke":
+                self._close(op, stacks[op.process])
+            elif op.process in stacks:
+                stacks[op.process].append(op)
+            else:
+                stacks[op.process] = [op]
+                begun += 1
+        self._journal.extend(events)
+        self._next += len(events)
+        self._latest_ns = latest_ns
+        return begun
 
     def event(self, op: Op) -> Op:
         """Records an event that is not part of an operation, such as the start of a phase."""
@@ -102,6 +148,10 @@ class Recorder:
         """The number of open operations of the process."""
         return len(self._open.get(process, ()))
 
+    def list_open(self, process: Process) -> list[Op]:
+        """Returns the open operations of the process. The innermost one comes last."""
+        return [*self._open.get(process, ())]
+
     def retire(self, process: Process) -> None:
         """Rejects all further events of this client process."""
         assert process not in (NEMESIS, PROBE), f"{process} cannot retire"
@@ -112,9 +162,13 @@ class Recorder:
         return process in self._retired
 
     def _record(self, op: Op) -> Op:
-        index = self._next
         now = self._now_ns()
+        if self._catch_up is not None:
+            # Read the clock first. Then no call whose invocation comes later has begun before this time.
+            self._catch_up()
+            now = self._latest_ns = max(now, self._latest_ns)
+        index = self._next
         recorded = Op(op.process, op.type, op.f, op.key, op.value, op.error, op.node, op.meta, now, index)
-        self._append(recorded)
+        self._journal.append(recorded)
         self._next = index + 1
         return recorded

@@ -20,28 +20,27 @@ from sunder.workloads.unique_ids import unique_ids as UNIQUE_IDS
 from sunder.workloads.watch import watch as WATCH
 from sunder.workloads.write_skew import write_skew as WRITE_SKEW
 
-WORKLOADS = Workloads(
-    (each.name, each)
-    for each in (
-        CART,
-        SET,
-        REGISTER,
-        SESSIONS,
-        DELETES,
-        APPEND,
-        WR,
-        BANK,
-        LONG_FORK,
-        WRITE_SKEW,
-        CAS_REGISTER,
-        COUNTER,
-        QUEUE,
-        UNIQUE_IDS,
-        LOG,
-        LOCK,
-        WATCH,
-        API,
-        TEMPLATE,
-    )
+BUILT_IN_WORKLOADS = (
+    CART,
+    SET,
+    REGISTER,
+    SESSIONS,
+    DELETES,
+    APPEND,
+    WR,
+    BANK,
+    LONG_FORK,
+    WRITE_SKEW,
+    CAS_REGISTER,
+    COUNTER,
+    QUEUE,
+    UNIQUE_IDS,
+    LOG,
+    LOCK,
+    WATCH,
+    API,
+    TEMPLATE,
 )
+
+WORKLOADS = Workloads((each.name, each) for each in BUILT_IN_WORKLOADS)
 """All workloads by name, in the order in which `sunder run --list` shows them."""

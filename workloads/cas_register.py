@@ -27,10 +27,11 @@ def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     def choice(j: int) -> int:
         return ctx.draw("f", j) % 10
 
-    name = key(i)
-    if choice(i) < 4:
+    name, chosen = key(i), choice(i)
+    if chosen < 4:
         return Ask("get", name)
-    last = next((j for j in range(i - 1, max(-1, i - 200), -1) if choice(j) >= 4 and key(j) == name), None)
-    if choice(i) < 7 or last is None:
+    earlier = range(i - 1, max(-1, i - 200), -1) if chosen >= 7 else ()
+    last = next((j for j in earlier if key(j) == name and choice(j) >= 4), None)
+    if last is None:
         return Ask("put", name, i + 1)
     return Ask("cas", name, [last + 1, i + 1])

@@ -76,11 +76,8 @@ class PassThroughInvoker:
         except Definite as problem:
             return op.complete_as("fail", op.value, error=str(problem))
         except Indefinite as problem:
-            outcome = "fail" if self._reads_only(op) else "info"
+            outcome = "fail" if self._workload.reads_only(op) else "info"
             return op.complete_as(outcome, op.value, error=str(problem))
-
-    def _reads_only(self, op: Op) -> bool:
-        return op.f in self._workload.reads or (op.f == "txn" and all(step[0] == "r" for step in op.value))
 
     def close(self) -> None:
         self._connection.close()
@@ -112,6 +109,10 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
 
     def keys(self, options: Options) -> list[str]:
         return self.named(options)
+
+    def reads_only(self, op: Op) -> bool:
+        """Whether an invocation changes nothing."""
+        return op.f in self.reads or (op.f == "txn" and all(step[0] == "r" for step in op.value))
 
     def generator(self, options: Options) -> Generator:
         asks = self.asks(options)

@@ -20,6 +20,9 @@ def key_of(ctx: Context, i: int, options: Options) -> str:
     key = f"k{ctx.draw('key', i) % options.keys}"
     if not options.short_lived_seconds or ctx.draw("short-lived", i) % 3 == 0:
         return key
+    if options.rate == math.inf:  # the number of operations is unknown, so change keys by time
+        generations = max(1, SHORT_LIVED_MAX // options.keys)
+        return f"{key}-{int(ctx.time / 1e9 / options.short_lived_seconds * generations)}"
     operations = options.short_lived_seconds * options.rate
     lifetime = options.keys * max(4, math.ceil(operations / SHORT_LIVED_MAX))
     return f"{key}-{i // lifetime}"

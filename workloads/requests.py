@@ -123,6 +123,9 @@ REMEMBERED = 3
 """The number of answers that a client remembers for each key. A write can use the context of any of them. If a
 write selects an answer that is no longer remembered, it has no context."""
 
+OLD_KEYS_MAX = 1_000
+"""A client remembers this many keys beyond those of the workload. Long runs keep changing to new keys."""
+
 
 class ContextInvoker(StoreInvoker):
     """Reads, writes and deletes keys. A write uses the context of the client's last answer. `meta.back` selects an
@@ -131,6 +134,8 @@ class ContextInvoker(StoreInvoker):
     def __init__(self, connection: Connection, workload: Declared, options: Options) -> None:
         super().__init__(connection, workload, options)
         self._answers: dict[str, list[Read]] = {}
+        """The answers for each key. The key with the latest answer comes last."""
+        self._keys_max = options.keys + OLD_KEYS_MAX
 
     def _context(self, op: Op) -> Read:
         answers: list[Read] = self._answers.get(op.key, [])
@@ -162,9 +167,9 @@ class ContextInvoker(StoreInvoker):
     def _remember_answer(self, done: Op, read: Read) -> Op:
         """Remembers the answer to an operation, so that later writes can use its context. Returns the completion."""
         if done.type == "ok" and read.siblings.shown:
-            answers = self._answers.setdefault(done.key, [])
-            answers.append(read)
-            del answers[:-REMEMBERED]
+            self._answers[done.key] = [*self._answers.pop(done.key, ()), read][-REMEMBERED:]
+            if len(self._answers) > self._keys_max:
+                del self._answers[next(iter(self._answers))]
         return done
 
 

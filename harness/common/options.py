@@ -80,7 +80,7 @@ class Option(Help, frozen=True, kw_only=True):
     def read(self, value: Any) -> Any:
         """Reads a value that a user wrote. Raises ValueError if the value is invalid or out of range."""
         found = self.form.read(value)
-        if isinstance(found, int | float) and not self.low <= found <= self.high:
+        if isinstance(found, int | float) and found != math.inf and not self.low <= found <= self.high:
             limit = (
                 f"at least {self.text(self.low)}" if found < self.low else f"at most {self.text(self.high)}"
             )
@@ -114,7 +114,7 @@ def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
             continue
         hint, help = get_args(hints[field.name])
         unit = field.name.rpartition("_")[2]
-        form = UNITS[unit] if unit in UNITS else form_of(hint)
+        form = RATE if field.name == "rate" else UNITS[unit] if unit in UNITS else form_of(hint)
         described = msgspec.structs.replace(
             help,
             name=help.name or without_unit(field.name).replace("_", "-"),
@@ -244,6 +244,15 @@ def _number(value: Any) -> float:
     return number
 
 
+def _rate(value: Any) -> float:
+    if value in ("max", math.inf):
+        return math.inf
+    try:
+        return _number(value)
+    except ValueError:
+        raise ValueError("write a number, or max") from None
+
+
 def _switch(value: Any) -> bool:
     word = str(value).strip().lower()
     if isinstance(value, bool | str) and word in ("true", "yes", "on", "1", "false", "no", "off", "0"):
@@ -315,6 +324,8 @@ def _shortest(number: float) -> int | float:
 
 
 DURATION = Form(duration_seconds, lambda seconds: f"{_shortest(seconds)}s", "DURATION")
+
+RATE = Form(_rate, lambda rate: "max" if rate == math.inf else _shortest(rate), "NUMBER|max")
 
 UNITS = {"seconds": DURATION, "mb": Form(_megabytes, lambda mb: f"{mb}MB", "SIZE")}
 """How to read and write the values of fields whose names end with a unit."""

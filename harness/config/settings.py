@@ -74,7 +74,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Help("inject exactly the faults in this YAML file (see `sunder docs faults`)", "FILE", by_file=True),
     ] = None
     """The content of the schedule as YAML text, so that a saved run doesn't need the file."""
-    rate: Annotated[float, Help("operations per second, over all clients", low=0.001, high=1e6)] = 100.0
+    rate: Annotated[
+        float, Help("operations per second, over all clients; max: no pauses", low=0.001, high=1e6)
+    ] = 100.0
     concurrency: Annotated[int, Help("number of clients", low=1, high=limits.CLIENTS_MAX)] = 10
     keys: Annotated[int, Help("number of keys", low=1, high=10_000_000)] = 10
     seed: Annotated[

@@ -12,13 +12,14 @@ look concurrent.
 
 import asyncio
 import traceback
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.client import describe
 from sunder.harness.core.world import RunningWorld
 from sunder.history.generator import (
+    MS,
     NEMESIS_THREAD,
     NEVER,
     SECOND,
@@ -29,7 +30,7 @@ from sunder.history.generator import (
     Pending,
     bit,
 )
-from sunder.history.op import HOLD, NEMESIS, Op
+from sunder.history.op import HOLD, NEMESIS, UNCHANGED, Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.invoker import Invoker, Invokers
 
@@ -38,6 +39,23 @@ GRACE_NS = 30 * SECOND
 
 UNWIND_NS = SECOND
 """How long to wait for cancelled workers to end."""
+
+REST_NS_MIN, REST_NS_MAX = MS, 128 * MS
+
+
+@dataclass(slots=True)
+class Backoff:
+    """Slows down a client whose operations keep failing. Otherwise, refusals would flood the history at high rates."""
+
+    failures: int = 0
+
+    def after(self, done: Op) -> int:
+        """Returns how many nanoseconds the client rests after this completion. The time doubles with each failure."""
+        if done.type == "ok" or (done.error or "").endswith(UNCHANGED):
+            self.failures = 0
+            return 0
+        self.failures = min(self.failures + 1, 32)
+        return 0 if self.failures == 1 else min(REST_NS_MIN << self.failures - 2, REST_NS_MAX)
 
 
 @dataclass(slots=True)
@@ -52,6 +70,7 @@ class _Worker:
     """The open operation."""
     task: Any = None
     """The task that performs this operation."""
+    backoff: Backoff = field(default_factory=Backoff)
 
 
 @dataclass
@@ -59,7 +78,8 @@ class Interpreter:
     """Runs a generator. `nemesis` is the invoker that injects faults.
 
     If the generator waits longer than `grace_ns` for open operations, they are cancelled and end as `info`. Faults have
-    their own limit, `nemesis_grace_ns`, because starting a node takes longer.
+    their own limit, `nemesis_grace_ns`, because starting a node takes longer. `is_unpaced` says that the generator makes
+    no pauses. Clients then rest after failures, and after operations that took no time.
     """
 
     world: RunningWorld
@@ -71,6 +91,7 @@ class Interpreter:
     draw: Draw
     grace_ns: int = GRACE_NS
     nemesis_grace_ns: int = 0
+    is_unpaced: bool = False
 
     def __post_init__(self) -> None:
         concurrency = self.concurrency
@@ -245,8 +266,13 @@ class Interpreter:
         self.recorder.complete(done)
         worker.op = None
         self._busy &= ~bit(worker.thread)
-        if hold_ns := done.meta.get(HOLD):
-            self._resting[worker.thread] = self.world.now_ns() + hold_ns
+        rest_ns = done.meta.get(HOLD, 0)
+        if self.is_unpaced and worker.thread != NEMESIS_THREAD:
+            # Simulated time advances only while all clients wait.
+            was_instant = self.world.now_ns() == op.time
+            rest_ns = max(rest_ns, worker.backoff.after(done), REST_NS_MIN * was_instant)
+        if rest_ns:
+            self._resting[worker.thread] = self.world.now_ns() + rest_ns
         if done.type == "info" and isinstance(process, int):
             self.recorder.retire(process)
             self._close_client(worker)
@@ -311,8 +337,8 @@ def _mismatch(op: Op, made: object, types: tuple[str, ...]) -> str:
     if made.type not in types:
         return f"returned the type {made.type!r} and not {' or '.join(types)}"
     # `prepare` may return another operation. For example, a delete becomes a read if there is nothing to delete.
-    for field in ("process",) if made.type == "invoke" else ("process", "f", "key"):
-        returned, given = getattr(made, field), getattr(op, field)
+    for name in ("process",) if made.type == "invoke" else ("process", "f", "key"):
+        returned, given = getattr(made, name), getattr(op, name)
         if returned != given:
-            return f"returned {field} {returned!r} and not {given!r}"
+            return f"returned {name} {returned!r} and not {given!r}"
     return ""

@@ -56,7 +56,7 @@ async def run_phases(session: Session) -> None:
     load = Load(session, template)
     observation = Observation(session, load)  # records the state of the nodes in the background
     serial_runs = SerialRuns(session)  # the specification for the workload `api`
-    async with session.running_nodes():
+    async with load.preparing_clients(), session.running_nodes():
         await preload(session)
         await record_first_digest(session)
         await serial_runs.run_samples()

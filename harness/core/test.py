@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -79,7 +80,7 @@ class Test:
     """Whether faults may destroy every copy of a write."""
 
     rate: float = 100.0
-    """The operations per second, over all clients."""
+    """The operations per second, over all clients. With `math.inf`, clients make no pauses, as with `--rate max`."""
     concurrency: int = 10
     """The number of clients."""
     keys: int = 10
@@ -116,6 +117,8 @@ class Test:
                 if isinstance(each, str) or (isinstance(each, type) and name not in ("faults", "checkers")):
                     what = f"the text {each!r}" if isinstance(each, str) else f"the class {each.__name__}"
                     raise UsageError(f"{name} has {what}, but needs an object: see `help(sunder.Test)`")
+        if cast("Any", self.rate) == "max":
+            object.__setattr__(self, "rate", math.inf)
         object.__setattr__(self, "database", self.database.bind(self))
 
     @property

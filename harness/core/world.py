@@ -66,6 +66,10 @@ class World:
         """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
         raise NotImplementedError
 
+    def make_worker_launcher(self, database: Database) -> WorkerLauncher | None:
+        """Returns what starts processes for clients at high rates. Returns None if clients must stay in this process."""
+        return None
+
     def name_nodes(self, database: Database) -> tuple[str, ...]:
         """Returns the names of the nodes, without the spare ones."""
         return tuple(f"n{i + 1}" for i in range(self.nodes))
@@ -250,6 +254,40 @@ class RunningWorld(Protocol):
 
     def summary(self) -> Summary:
         """Returns what else the world knows about the run. Call this after `stop`."""
+        ...
+
+
+class WorkerProcess(Protocol):
+    """The process of a client at high rates (core/workers/pool.py)."""
+
+    def send(self, message: object) -> None:
+        """Does nothing if the process has ended."""
+        ...
+
+    def has_ended(self) -> bool: ...
+
+    def kill(self) -> None:
+        """Kills the process and its children, but does not wait for that."""
+        ...
+
+    def end(self) -> None:
+        """Frees everything that belongs to the process."""
+        ...
+
+
+class WorkerLauncher(Protocol):
+    """Starts processes that run `work` of core/workers/worker.py with the client of a test."""
+
+    def begin(self) -> None:
+        """Begins to load the client's code in the background."""
+        ...
+
+    def start_worker(self, tickets: int, events: int) -> WorkerProcess:
+        """Starts a process with these file descriptors. Blocks. Raises UsageError if the client cannot be loaded."""
+        ...
+
+    def close(self) -> None:
+        """Kills all processes."""
         ...
 
 

@@ -8,6 +8,7 @@ from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict
 from sunder.harness.common.errors import duration_seconds
 from sunder.history.history import History, Malformed
+from sunder.history.op import SHARED_PROCESS
 
 
 def list_unproved(
@@ -61,9 +62,13 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
         seconds = duration_seconds(str(history.header.config.get("time")))
     except ValueError:
         return ""
-    if not (isinstance(sent, int) and isinstance(rate, int | float) and seconds and "heal" in history.phases):
+    planned = (
+        f"{_number(rate)} planned" if isinstance(rate, int | float) else "without pauses" * (rate == "max")
+    )
+    if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""
-    return f"{_number(sent / seconds)} operations a second sent ({_number(rate)} planned)"
+    limits = (f"; one core, because {op.value}" for op in history.select_observations(SHARED_PROCESS)[:1])
+    return f"{_number(sent / seconds)} operations a second sent ({planned}{''.join(limits)})"
 
 
 def _number(rate: float) -> str:

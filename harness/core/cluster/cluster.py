@@ -83,7 +83,8 @@ class Cluster:
         self.assertions: dict[str, list[tuple[str, int, int]]] = {}
         """What the commands of a test template have reported in each container, as in `Output.assertions`."""
         self._drained: dict[Any, list[Any]] = {}
-        self._understood = set[str]()
+        self.understood = set[str]()
+        """The methods of the client that have returned a correct answer."""
         self._has_begun = False
         self.backup: Any = None
         """The latest backup, until it is restored."""
@@ -147,32 +148,41 @@ class Cluster:
 
     # Connections
 
-    def open_connection(self, workload: str, node: str, process: str, lane: int = 0) -> DriverConnection:
-        """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
+    def route(
+        self, workload: str, node: str, process: str
+    ) -> tuple[str, Callable[[Node | None], Node | None]]:
+        """Returns the node to which a process belongs, and the function that chooses the node for each of its requests."""
         test, share = self.test, self.client.follow_leader
         find: Callable[[str], Node] = self.node
-        # After an operation without an answer, the client continues under a new process number, but with the same node.
-        number = int(process) % test.concurrency if process.isdecimal() else None
         if workload == API.name and share != "none":
             share = "all"  # other nodes refuse writes, and their reads may be stale
         elif process.startswith(f"{READER}-"):
             share = "none"
         elif test.world.has_service:
             share, find = "none", self.service
-        elif share == "half" and number is not None:
+        elif share == "half" and process.isdecimal():
+            number = int(process) % test.concurrency
             share = "none" if number // len(self.world.nodes) % 2 else "all"
             node = self.world.nodes[number % len(self.world.nodes)]
+        return node, (lambda _: find(node)) if share == "none" else self.choose_leader_node
+
+    def open_connection(self, workload: str, node: str, process: str, lane: int = 0) -> DriverConnection:
+        """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
+        test = self.test
+        # After an operation without an answer, the client continues under a new process number, but with the same node.
+        number = int(process) % test.concurrency if process.isdecimal() else None
+        node, choose = self.route(workload, node, process)
         # A worker has a connection for each of its workloads, and each connection needs a number of its own.
         workloads = [part.name for part in parts_of(test.workload)]
         first = test.concurrency * (lane + (workloads.index(workload) if workload in workloads else 0))
         connect = partial(
             DriverConnection,
             self.world.host(self.client, is_worker=number is not None),
-            (lambda _: find(node)) if share == "none" else self.choose_leader_node,
+            choose,
             partial(self.world.transport, client=process),
             workload=workload,
             drained=self._drained,
-            understood=self._understood,
+            understood=self.understood,
             suffix=self.suffix,
         )
         if number is None:

@@ -394,9 +394,12 @@ class DriverConnection:
         if inspect.iscoroutinefunction(client.close):
             self._closing = asyncio.get_running_loop().create_task(client.close())
             self._closing.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
-            self._thread.end(close_streams)
+            self._end_thread(close_streams)
         else:
-            self._thread.end(close_streams, client.close)
+            self._end_thread(close_streams, client.close)
+
+    def _end_thread(self, *last_calls: Callable[[], Any]) -> None:
+        self._thread.end(*last_calls)
         self._thread = _Thread()
 
     async def aclose(self) -> None:
@@ -408,7 +411,14 @@ class DriverConnection:
             await asyncio.wait([self._closing], timeout=CLOSE_S)
 
     async def _open_client(self) -> Client:
-        node = self._choose(self._connected) or await self._await_node()
+        node = self._choose(self._connected)
+        if self._client is not None and node == self._connected:
+            return self._client
+        return await self._reconnect(node)
+
+    async def _reconnect(self, node: Node | None) -> Client:
+        """Returns a client that is connected to this node. Without a node, waits for one."""
+        node = node or await self._await_node()
         if self._client is None or node != self._connected:
             self.close()
             self._client, self._connected = self._kind(), node

@@ -53,6 +53,10 @@ class _Traffic:
     )
     """The hosts and ports to which each thread has connected."""
     unsent: str = ""
+    changes: int = 0
+    """How often `places` or `unsent` has changed."""
+    direct: set[bool] = field(default_factory=set[bool])
+    """For the clients in other processes, whether they connected to only one node."""
 
 
 _traffic = _Traffic()
@@ -68,6 +72,7 @@ def _listen() -> None:
             place = cast("tuple[str, int]", arguments[1][:2])
             _seen.add(place)
             _traffic.places.setdefault(threading.current_thread(), set()).add(place)
+            _traffic.changes += 1
 
     sys.addaudithook(note)
 
@@ -107,6 +112,7 @@ class Call(NamedTuple):
             and _traffic.first_packets < self.packets == _count_packets()
         ):
             _traffic.unsent = _traffic.unsent or method
+            _traffic.changes += 1
 
 
 def _count_packets() -> int:
@@ -122,15 +128,37 @@ def _count_packets() -> int:
 
 def summarize() -> Connections:
     """Returns what the clients have done since `begin`, and stops watching them."""
-    own, _traffic.nodes = {(node.address, node.port) for node in _traffic.nodes}, ()
+    (direct, unsent), _traffic.nodes = report(), ()
+    return Connections(direct == {True}, unsent)
+
+
+def report() -> tuple[set[bool], str]:
+    """Returns whether the clients so far connected to only one node each, and a method that sent no packet."""
+    own = {(node.address, node.port) for node in _traffic.nodes}
     hosts = {host for host, _ in own}
     # A driver that finds its nodes itself connects to several of them, or does so in threads of its own.
-    is_direct = [
+    direct = {
         thread.name == THREAD and len(places) == 1 and places <= own
         for thread, places in _traffic.places.copy().items()
         if thread.name == THREAD or any(host in hosts for host, _ in places.copy())
-    ]
-    return Connections(bool(is_direct) and all(is_direct), _traffic.unsent)
+    }
+    return direct | _traffic.direct, _traffic.unsent
+
+
+def add(direct: Iterable[bool], unsent: str) -> None:
+    """Adds the `report` of another process."""
+    _traffic.direct.update(direct)
+    _traffic.unsent = _traffic.unsent or unsent
+
+
+def count_changes() -> int:
+    """Returns a number that grows whenever the `report` may have changed."""
+    return _traffic.changes
+
+
+def forget_places() -> None:
+    """Forgets the connections so far, so that a thread can serve another client."""
+    _traffic.places.clear()
 
 
 def find_unreached_nodes(nodes: Iterable[Node]) -> tuple[str, ...]:

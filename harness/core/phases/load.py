@@ -1,6 +1,8 @@
 """The first phase of a run: clients send operations while faults strike."""
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
 
 import msgspec
 
@@ -11,7 +13,9 @@ from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.phases.template import Template
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.session import Session
+from sunder.harness.core.workers.pool import Pool, choose_launcher
 from sunder.history.generator import NEVER, Generator, any_of, as_long_as, time_limit, without_faults
+from sunder.history.op import SHARED_PROCESS
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 from sunder.nemeses.watchful import follow_bursts
 
@@ -51,6 +55,8 @@ class Load:
         # On real nodes, a slow injection postpones the later random faults, and those that miss the end are left out.
         self._is_unhurried = test.script is None and not test.world.simulated
         self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
+        launcher, self._obstacle = choose_launcher(test)
+        self._pool = launcher and Pool(session, launcher)
         self._interpreter = Interpreter(
             session.world,
             template.allow_quiet_periods(self._generator()),
@@ -62,14 +68,32 @@ class Load:
             grace_ns=GRACE_NS,
             # Allow more time for faults, because some of them wait until all replicas agree.
             nemesis_grace_ns=GRACE_NS + test.recovery_ns,
+            is_unpaced=test.rate == math.inf and test.schedule is None,
         )
+
+    @asynccontextmanager
+    async def preparing_clients(self) -> AsyncGenerator[None]:
+        """Loads the code of clients that run in processes while the nodes start. Ends these processes in any case."""
+        try:
+            if self._pool:
+                self._pool.prepare()
+            yield
+        finally:
+            if self._pool:
+                self._pool.close()
 
     async def run(self) -> None:
         """Runs clients and faults together, until both have finished."""
         session, targets = self._session, self._session.nemesis.targets
         await targets.look()
         aiming = session.world.spawn(targets.watch(), name="targets")
+        if self._obstacle:
+            session.recorder.observe(SHARED_PROCESS, self._obstacle)
+        if self._pool:
+            await self._pool.start()
         session.errors.extend(await self._interpreter.run())
+        if self._pool:
+            await self._pool.finish(GRACE_NS)
         aiming.cancel()
         # Return to the run's first seed, which decides the operations after the heal. A replay has only this seed, and
         # must choose the same operations.
@@ -120,9 +144,10 @@ class Load:
         test, options = self._test, self._test.workload_options
         if guarantees.needs_short_lived_keys(test.database, test.workload):
             options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
-        return shape_load(
+        operations = shape_load(
             test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families
         )
+        return self._pool.hand_out(operations) if self._pool else operations
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))

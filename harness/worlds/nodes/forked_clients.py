@@ -2,12 +2,16 @@
 
 A server process loads the client's code once. For each client, it makes a copy of itself, which takes milliseconds. The
 methods of the client then run in this copy. Calls travel as pickles, because arguments may be any Python object.
+
+At high rates, such a copy is a worker instead, which performs whole operations by itself (core/workers/pool.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import dis
+import gc
 import inspect
 import os
 import signal
@@ -15,6 +19,7 @@ import socket
 import subprocess
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial, wraps
@@ -24,8 +29,9 @@ from typing import Any
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
-from sunder.harness.core.client import Client, describe
+from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster.connection import hide_messages
+from sunder.harness.core.workers.worker import work
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
     KILLED,
@@ -34,6 +40,7 @@ from sunder.harness.worlds.nodes.client_processes import (
     Process,
     ProcessClient,
     read_local_state,
+    signal_group,
 )
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.workloads.connection import Definite, Indefinite
@@ -55,7 +62,7 @@ def fork_clients(client: type[Client], options: Mapping[str, Any], concurrency: 
         "__module__": client.__module__,
     }
     forwarding = type("Client", (ProcessClient,), members | own)
-    return ClientProcesses(forwarding, _Server(client, options), concurrency, only_workers=True)
+    return ClientProcesses(forwarding, ForkServer(client, options), concurrency, only_workers=True)
 
 
 def _forward(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
@@ -66,7 +73,9 @@ def _forward(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
     return method
 
 
-class _Server(Launcher):
+class ForkServer(Launcher):
+    """Starts the server process, and asks it for copies. `options` has the client's attributes that this run changes."""
+
     def __init__(self, client: type[Client], options: Mapping[str, Any]) -> None:
         self._description = client.__module__, client.__qualname__, dict(options)
         self._turn = threading.Lock()
@@ -84,13 +93,19 @@ class _Server(Launcher):
             pipe.send((*self._description, names.list_known()))
 
     def start(self) -> Process:
+        return self._fork()
+
+    def start_worker(self, tickets: int, events: int) -> _Copy:
+        return self._fork(tickets, events)
+
+    def _fork(self, *shared: int) -> _Copy:
         ours, theirs = socket.socketpair()
         with self._turn, ours, theirs, contextlib.suppress(OSError):
-            socket.send_fds(self._control, [b"+"], [theirs.fileno()])
+            socket.send_fds(self._control, [b"+"], [theirs.fileno(), *shared])
             if pid := self._control.recv(20):
                 return _Copy(int(pid), _pipe(ours))
         raise UsageError(
-            "faults on clients need a client that another process can import: define it at the top level of a file"
+            "faults on clients and high rates need a client that another process can import: define it at the top level of a file"
         )
 
     def close(self) -> None:
@@ -130,6 +145,16 @@ class _Copy(Process):
             raise type(name, (*(bases or [Exception]),), {})(text)
         return answer
 
+    def send(self, message: object) -> None:
+        with contextlib.suppress(OSError):
+            self._pipe.send((message, names.list_known()))
+
+    def has_ended(self) -> bool:
+        return self._pipe.poll()  # a worker never writes here, so this is the end of the file
+
+    def kill(self) -> None:
+        signal_group(self.pid, signal.SIGKILL)
+
     def end(self) -> None:
         self._pipe.close()
 
@@ -151,21 +176,32 @@ def serve(control: int) -> None:
     requests = socket.socket(fileno=control)
     with _pipe(requests.dup()) as pipe:
         module, name, options, hosts = pipe.recv()
-    with names.resolving(hosts):
-        _serve_clients(requests, module, name, options)
-
-
-def _serve_clients(requests: socket.socket, module: str, name: str, options: dict[str, Any]) -> None:
     client: Any = import_module(module)
     for part in name.split("."):
         client = getattr(client, part)
+    _import_drivers(client)
+    with names.resolving(hosts):
+        _serve_clients(requests, type("Client", (client,), {**options, "__module__": module}), hosts)
+
+
+def _import_drivers(client: type[Client]) -> None:
+    """Imports what the client's methods would import, so that all copies share the time and the memory for that."""
+    for _, method in inspect.getmembers(client, inspect.isfunction):
+        for instruction in dis.get_instructions(method):
+            if instruction.opname == "IMPORT_NAME":
+                with contextlib.suppress(Exception):  # the method will report it
+                    import_module(instruction.argval)
+
+
+def _serve_clients(requests: socket.socket, client: type[Client], hosts: dict[str, Sequence[str]]) -> None:
+    gc.freeze()  # otherwise, the garbage collector of each copy would write to all shared pages
     while True:
-        request, ends, *_ = socket.recv_fds(requests, 1, 1)
+        request, ends, *_ = socket.recv_fds(requests, 1, 3)
         if not request:
             return
-        [end] = ends
         if pid := os.fork():
-            os.close(end)
+            for end in ends:
+                os.close(end)
             with contextlib.suppress(ProcessLookupError):
                 os.setpgid(pid, pid)
             requests.send(str(pid).encode())
@@ -173,8 +209,28 @@ def _serve_clients(requests: socket.socket, module: str, name: str, options: dic
         signal_at_parent_exit(signal.SIGKILL)  # otherwise, paused clients would stay forever
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         requests.close()
-        asyncio.run(_answer(Connection(end), type("Client", (client,), options)()))
-        os._exit(0)
+        for end in ends:
+            os.set_inheritable(end, False)
+        pipe, shared = Connection(ends[0]), ends[1:]
+        try:
+            if shared:
+                work(client, partial(_receive, pipe, hosts), shared[0], shared[1], _connect, names.Loop)
+            else:
+                asyncio.run(_answer(pipe, client()))
+        except Exception:
+            traceback.print_exc()
+        finally:
+            os._exit(0)  # do not wait for the threads of a driver
+
+
+def _receive(pipe: Connection, hosts: dict[str, Sequence[str]]) -> object:
+    message, known = pipe.recv()
+    hosts.update(known)
+    return message
+
+
+def _connect(node: Node) -> NodeTransport:
+    return NodeTransport(lambda: (node.address, node.port))
 
 
 async def _answer(pipe: Connection, client: Client) -> None:
@@ -185,7 +241,7 @@ async def _answer(pipe: Connection, client: Client) -> None:
             method, arguments, keywords, attributes = await asyncio.to_thread(pipe.recv)
             vars(client).update(attributes)
             if method == "open":
-                client.transport = NodeTransport(lambda node=arguments[0]: (node.address, node.port))
+                client.transport = _connect(arguments[0])
             function = partial(getattr(client, method), *arguments, **keywords)
             try:
                 if inspect.iscoroutinefunction(function):

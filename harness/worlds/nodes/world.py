@@ -13,7 +13,7 @@ from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import World
+from sunder.harness.core.world import WorkerLauncher, World
 from sunder.harness.judging import run_files
 from sunder.workloads import TEMPLATE
 
@@ -79,6 +79,14 @@ class RealWorld(World):
             collection=collection if collects else None,
         )
         return world
+
+    def make_worker_launcher(self, database: Database) -> WorkerLauncher | None:
+        from sunder.harness.worlds.nodes.client_processes import ProcessClient
+        from sunder.harness.worlds.nodes.forked_clients import ForkServer
+
+        if self.deterministic or issubclass(database.client_type(), ProcessClient):
+            return None
+        return ForkServer(database.client_type(), database.client_options)
 
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name

@@ -1,0 +1,50 @@
+"""What the pool and its workers tell each other."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from sunder.harness.core.client import Node
+from sunder.workloads.workload import Options
+
+
+class Routes(NamedTuple):
+    """Tells a worker where to send its requests. The pool sends new routes whenever they change."""
+
+    nodes: tuple[Node, ...]
+    choices: Mapping[Node | None, Node | None]
+    """Maps the node to which the client is connected, or None, to the node for its next request."""
+
+
+class Job(NamedTuple):
+    """The first message to a worker."""
+
+    process: int
+    """The process number of its first operation."""
+    concurrency: int
+    workload: str
+    options: Options
+    suffix: str
+    understood: set[str]
+    """The client's methods that have returned a correct answer."""
+    zero_ns: int
+    """The value of `time.monotonic_ns` when the run began."""
+    routes: Routes
+
+
+STOP = b""
+"""The ticket that ends a worker. Every other ticket is an `Ask`."""
+
+# Workers write events as lines of JSON. Notes for the pool travel among them. They are events too, whose process is
+# the worker's number as text, and whose `f` is one of these names.
+
+CONNECTING = "connecting"
+"""The value says whether the client is connecting. If so, it has not sent the open request."""
+
+LEARNED = "learned"
+"""The value has the methods that are understood, and the arguments of `sockets.add`."""
+
+PIECE = "piece"
+"""The value is a piece of some lines that are too long for one atomic write. The key says whether it is the last."""
+
+MISTAKE, ERROR = "mistake", "error"
+"""The worker ends because of a UsageError, or because of another exception. The value is the message."""

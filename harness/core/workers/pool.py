@@ -1,0 +1,380 @@
+"""Runs the clients of a run in worker processes, and merges their events into the history.
+
+The pool takes operations from the generator, and sends them as *tickets* to one socket. Whichever worker is free takes
+the next ticket. It calls the driver directly, and writes its events to one pipe that all workers share: the invocation
+before the call, and the completion after it.
+
+Each write is atomic, so the kernel puts all events into one order. If a completion comes before an invocation there,
+then the first call really returned before the second one began. No clocks have to agree for that. The pool empties
+the pipe every few milliseconds, and before the recorder takes any other event.
+
+A blocking call cannot be interrupted. So the pool kills a worker whose call takes too long, reads what it has written,
+completes its open operation, and starts another worker. The same happens if a worker dies by itself.
+"""
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import socket
+import sys
+import time
+from base64 import b64decode
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import reduce
+
+import msgspec
+
+from sunder.harness.common import limits
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.client import has_method
+from sunder.harness.core.cluster import sockets
+from sunder.harness.core.session import Session
+from sunder.harness.core.test import Test
+from sunder.harness.core.workers import messages
+from sunder.harness.core.workers.messages import Job, Routes
+from sunder.harness.core.world import WorkerLauncher, WorkerProcess
+from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
+from sunder.history.op import NO_CONNECTION, Op
+from sunder.workloads import API, BUILT_IN_WORKLOADS, TEMPLATE, WATCH
+from sunder.workloads.several import parts_of
+from sunder.workloads.windows import in_window
+
+RATE_MIN = 2_000
+"""From this rate on, clients run in processes. One process cannot send much more."""
+
+WORKERS_MAX = 100
+KEYS_MAX = 1_000
+"""The limit for workloads with all keys in one operation, which must fit into a ticket."""
+
+FEED_NS = 5 * MS
+"""The time between two batches of tickets."""
+
+AHEAD = 8
+"""As many tickets may wait as the workers have taken in this many such periods."""
+
+LOOK_S = 0.05
+"""The time between two looks at a worker's process, its time limit and its routes."""
+
+STALE_NS = SECOND
+"""If no operation begins for this long, the pool takes back its tickets, and forgets those that dead workers took."""
+
+BUFFER_BYTES = 256 * 1024
+ERRORS_MAX = 10
+
+
+def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
+    """Returns what starts the workers of a test. If it has none although they would help, returns the reason instead."""
+    if test.rate < RATE_MIN or test.schedule is not None:  # a replay gives each operation to a certain client
+        return None, ""
+    launcher = test.world.make_worker_launcher(test.database)
+    obstacle = _find_obstacle(test) if launcher else ""
+    return None if obstacle else launcher, obstacle
+
+
+def _find_obstacle(test: Test) -> str:
+    client, parts = test.database.client_type(), parts_of(test.workload)
+    module = sys.modules.get(client.__module__)
+    found = reduce(lambda owner, name: getattr(owner, name, None), client.__qualname__.split("."), module)
+    is_importable = found is client and client.__module__ != "__main__" and hasattr(module, "__file__")
+    obstacles = {
+        "the run has faults on clients": "client" in test.families,
+        "the run has --hold": test.hold_seconds > 0,
+        f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
+        "another process cannot import the client": not is_importable,
+        f"the workload {test.workload.name} needs sunder's own process": any(
+            part in (API, TEMPLATE)
+            or part not in BUILT_IN_WORKLOADS
+            or (part is WATCH and has_method(client, "stream"))
+            or ("balances" in part.operations and test.keys > KEYS_MAX)
+            for part in parts
+        ),
+    }
+    return next((text for text, applies in obstacles.items() if applies), "")
+
+
+@dataclass
+class _Worker:
+    """What the pool knows about one client."""
+
+    process: int
+    """Its current process number in the history."""
+    heard_ns: int = 0
+    """When the pool last read one of its events. Its current call began before that."""
+    is_connecting: bool = False
+    error: str = ""
+    """The exception that has ended it."""
+    pieces: list[bytes] = field(default_factory=list[bytes])
+
+
+class Pool:
+    """The workers of a run. Call `start`, let the interpreter run `hand_out(...)`, then call `finish`, and always `close`.
+
+    `window` returns the window whose keys new operations use, if the run has windows. All invocations of one window
+    come before those of the next. No operations begin while `is_held` returns True.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        launcher: WorkerLauncher,
+        window: Callable[[], int | None] = lambda: None,
+        is_held: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._session, self._launcher, self._find_window, self._is_held = session, launcher, window, is_held
+        self._recorder, self._now_ns = session.recorder, session.world.now_ns
+        self._workers = [_Worker(number) for number in range(session.test.concurrency)]
+        self._decode = msgspec.json.Decoder(Op).decode_lines
+        self._encode = msgspec.msgpack.Encoder().encode
+        self._resources = contextlib.ExitStack()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._failure: Exception | None = None
+        self._end_ns = NEVER
+        """When the last operations are abandoned."""
+        self._unread = b""
+        self._operations: Generator = any_of()
+        self._generator_ns = self._asked = 0
+        """The time and the count that the generator has last seen."""
+        self._window: int | None = None
+        self._waiting = 0
+        """The number of tickets that were sent, and whose invocations have not been read."""
+        self._invoked = 0
+        """The number of invocations since the last batch of tickets."""
+        self._invoked_ns = 0
+        """When the pool last read an invocation."""
+
+    # Start and end
+
+    def prepare(self) -> None:
+        """Begins to load the client's code, so that `start` is quick."""
+        self._resources.callback(self._launcher.close)
+        self._launcher.begin()
+
+    async def start(self) -> None:
+        """Starts the workers. Raises UsageError if another process cannot load the client."""
+        ends = socket.socketpair(type=socket.SOCK_DGRAM)
+        self._sending, self._tickets = map(self._resources.enter_context, ends)
+        self._sending.setblocking(False)
+        self._sending.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
+        self._tickets.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+        self._reading, self._events = os.pipe()
+        for end in (self._reading, self._events):
+            self._resources.callback(os.close, end)
+        os.set_blocking(self._reading, False)
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # a smaller pipe only makes workers wait
+                fcntl.fcntl(self._reading, fcntl.F_SETPIPE_SZ, BUFFER_BYTES)
+        self._resources.enter_context(self._recorder.merging(self._read_events))
+        processes = await concurrently(map(self._launch, self._workers))
+        self._tasks = [
+            self._session.world.spawn(self._keep_running(*each), name="worker")
+            for each in zip(self._workers, processes, strict=True)
+        ]
+
+    async def finish(self, grace_ns: int) -> None:
+        """Waits this long for the open operations, and ends the workers."""
+        self._end_ns = self._now_ns() + grace_ns
+        self._take_back()
+        for _ in self._workers:
+            self._sending.send(messages.STOP)
+        await asyncio.wait(self._tasks)
+        self._raise_failure()
+        self.close()
+
+    def close(self) -> None:
+        """Kills all workers. May be called more than once."""
+        for task in self._tasks:
+            task.cancel()
+        self._resources.close()
+
+    def _raise_failure(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    # Tickets
+
+    def hand_out(self, operations: Generator) -> Generator:
+        """Returns a generator that only ever waits. As long as it is asked, the workers perform these operations."""
+        self._operations = operations
+        return self
+
+    def op(self, ctx: Context) -> Step | None:
+        self._read_events()
+        self._raise_failure()
+        wanted, self._invoked = max(2 * len(self._workers), AHEAD * self._invoked), 0
+        window, is_held = self._find_window(), self._is_held()
+        if ctx.time > self._invoked_ns + STALE_NS:
+            self._take_back()
+            self._waiting, self._invoked_ns = 0, ctx.time
+        if is_held or window != self._window:
+            self._take_back()
+        if not self._waiting:
+            self._window = window
+        if not is_held and window == self._window and not self._send_tickets(ctx, wanted):
+            return None
+        return Pending(ctx.time + FEED_NS, steady=True), self
+
+    def _send_tickets(self, ctx: Context, wanted: int) -> bool:
+        """Sends the operations that are due, until `wanted` tickets wait. Returns False if the generator has ended."""
+        # The generator sees the time at which each operation was due, so that batches do not lower its rate.
+        self._generator_ns = max(self._generator_ns, ctx.time - AHEAD * FEED_NS)
+        while self._waiting < wanted:
+            step = self._operations.op(Context(self._generator_ns, bit(0), 0, self._asked, ctx.draw))
+            if step is None:
+                return False
+            ask, rest = step
+            if isinstance(ask, Ask):
+                try:
+                    self._sending.send(
+                        self._encode(ask if self._window is None else in_window(ask, self._window))
+                    )
+                except BlockingIOError:
+                    break
+                self._waiting += 1
+                self._asked += 1
+            self._operations = rest
+            if isinstance(ask, Pending):
+                if ask.until > ctx.time:
+                    break
+                self._generator_ns = ask.until
+        return True
+
+    def _take_back(self) -> None:
+        """Drops the tickets that no worker has taken."""
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                self._tickets.recv(1, socket.MSG_DONTWAIT)
+                self._waiting = max(0, self._waiting - 1)
+
+    # Events
+
+    def _read_events(self) -> None:
+        """Records everything that the workers have written so far."""
+        try:
+            data = self._unread + os.read(self._reading, BUFFER_BYTES)
+        except BlockingIOError:
+            return
+        lines, _, self._unread = data.rpartition(b"\n")
+        events: list[Op] = []
+        self._sort_out(lines, events)
+        now_ns = self._now_ns()
+        for process in {op.process for op in events}:
+            assert isinstance(process, int), process
+            worker = self._workers[process % len(self._workers)]
+            worker.process, worker.heard_ns = max(worker.process, process), now_ns
+        if invoked := self._recorder.merge(events):
+            self._waiting = max(0, self._waiting - invoked)
+            self._invoked += invoked
+            self._invoked_ns = now_ns
+
+    def _sort_out(self, lines: bytes, events: list[Op]) -> None:
+        """Appends the events of these lines to `events`, and handles the notes among them."""
+        for op in self._decode(lines):
+            if op.process.__class__ is int:
+                events.append(op)
+                continue
+            worker = self._workers[int(op.process)]
+            worker.heard_ns = self._now_ns()
+            match op.f:
+                case messages.PIECE:
+                    worker.pieces.append(b64decode(op.value))
+                    if op.key:
+                        whole, worker.pieces = b"".join(worker.pieces), []
+                        self._sort_out(whole, events)
+                case messages.CONNECTING:
+                    worker.is_connecting = op.value
+                case messages.LEARNED:
+                    understood, *traffic = op.value
+                    self._session.cluster.understood.update(understood)
+                    sockets.add(*traffic)
+                case messages.MISTAKE:
+                    self._failure = self._failure or UsageError(op.value)
+                case _:
+                    assert op.f == messages.ERROR, op
+                    worker.error = op.value
+
+    # Processes
+
+    async def _launch(self, worker: _Worker) -> WorkerProcess:
+        session = self._session
+        process = await limits.in_thread(
+            None, self._launcher.start_worker, self._tickets.fileno(), self._events
+        )
+        # The smallest difference has the least delay between the two clock readings.
+        zero_ns = min(-self._now_ns() + time.monotonic_ns() for _ in range(5))
+        process.send(
+            Job(
+                worker.process,
+                len(self._workers),
+                session.workload.name,
+                session.test.workload_options,
+                session.cluster.suffix,
+                session.cluster.understood,
+                zero_ns,
+                self._find_routes(worker),
+            )
+        )
+        return process
+
+    def _find_routes(self, worker: _Worker) -> Routes:
+        cluster, number = self._session.cluster, worker.process % len(self._workers)
+        nodes = cluster.nodes
+        _, choose = cluster.route(self._session.workload.name, nodes[number % len(nodes)].name, str(number))
+        return Routes(nodes, {each: choose(each) for each in (None, *nodes)})
+
+    async def _keep_running(self, worker: _Worker, process: WorkerProcess) -> None:
+        """Replaces the worker's process whenever it ends, until the run ends."""
+        try:
+            while True:
+                try:
+                    reason = await self._supervise(worker, process)
+                finally:
+                    process.end()
+                self._read_events()
+                self._complete_open(worker, reason)
+                if self._end_ns != NEVER or self._failure is not None:
+                    return
+                process = await self._launch(worker)
+        except Exception as problem:
+            self._failure = self._failure or problem
+
+    async def _supervise(self, worker: _Worker, process: WorkerProcess) -> str:
+        """Waits until the process has ended. Kills it if a call takes too long. Returns why it has ended."""
+        timeout_seconds = self._session.cluster.client.timeout_seconds
+        reason, routes = "", None
+        while not process.has_ended():
+            if routes != (routes := self._find_routes(worker)):
+                process.send(routes)
+            now_ns = self._now_ns()
+            self._read_events()
+            is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - 2 * LOOK_S
+            if is_late and self._recorder.depth(worker.process):
+                reason = reason or f"TimeoutError: no answer in {timeout_seconds:g} s"
+            elif now_ns > self._end_ns:
+                reason = reason or "abandoned, because it did not complete in time at the end of the load"
+            if reason:
+                process.kill()
+            await asyncio.sleep(LOOK_S)
+        return reason or "the process of the client has died"
+
+    def _complete_open(self, worker: _Worker, reason: str) -> None:
+        """Completes the operation of a worker that has ended, and gives its successor a new process number."""
+        stack, errors = self._recorder.list_open(worker.process), self._session.errors
+        meta = {"harness_error": True} if worker.error else {}
+        if worker.error:
+            reason = worker.error.rpartition("\n")[2]
+            errors += [f"{worker.error} in process {worker.process}"] * (len(errors) < ERRORS_MAX)
+        elif worker.is_connecting:
+            reason = f"{NO_CONNECTION}: {reason}"
+        # A composite operation reads first. So if its open request has had no effect, neither has the operation.
+        has_failed = stack and not worker.error and (worker.is_connecting or self._reads_only(stack[-1]))
+        for op in reversed(stack):
+            done = op.complete_as("fail" if has_failed else "info", op.value, error=reason, **meta)
+            self._recorder.complete(done)
+        vars(worker).update(vars(_Worker(worker.process + len(self._workers))))
+
+    def _reads_only(self, op: Op) -> bool:
+        parts = parts_of(self._session.workload)
+        return op.f == "get" or any(part.reads_only(op) for part in BUILT_IN_WORKLOADS if part in parts)

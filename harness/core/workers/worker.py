@@ -1,0 +1,230 @@
+"""One client in a process of its own: takes tickets, performs their operations, and writes the events (see pool.py)."""
+
+import asyncio
+import contextlib
+import inspect
+import os
+import socket
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from select import PIPE_BUF
+from typing import Any, cast
+
+import msgspec
+from msgspec.structs import force_setattr
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.client import Client, Node, describe
+from sunder.harness.core.cluster import sockets
+from sunder.harness.core.cluster.connection import POLL_S, DriverConnection
+from sunder.harness.core.interpreter import Backoff
+from sunder.harness.core.transport import Transport
+from sunder.harness.core.workers.messages import CONNECTING, ERROR, LEARNED, MISTAKE, PIECE, Job, Routes
+from sunder.history.generator import Ask
+from sunder.history.op import Op
+from sunder.workloads import WORKLOADS
+from sunder.workloads.invoker import Invoker
+from sunder.workloads.several import Several, SeveralInvoker, parts_of
+from sunder.workloads.workload import Workload
+
+TICKET_BYTES_MAX = 64 * 1024
+
+PIECE_BYTES = PIPE_BUF * 2 // 3 - 100
+"""A piece of this size fits into one atomic write, with its envelope and in Base64."""
+
+
+def work(
+    client: type[Client],
+    receive: Callable[[], Any],
+    tickets: int,
+    events: int,
+    connect: Callable[[Node], Transport],
+    make_loop: Callable[[], asyncio.AbstractEventLoop],
+) -> None:
+    """Runs a worker until it takes the ticket STOP. `receive` waits for the pool's next message."""
+    worker = _Worker(client, receive(), socket.socket(fileno=tickets), events, connect)
+
+    def follow_routes() -> None:
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                worker.latest_routes = receive()
+
+    threading.Thread(target=follow_routes, daemon=True).start()
+    try:
+        if worker.is_async:
+            make_loop().run_until_complete(worker.run())
+        else:
+            # Nothing suspends this coroutine. It runs without an event loop, because a driver may want to run its own.
+            threading.current_thread().name = sockets.THREAD
+            with contextlib.suppress(StopIteration):
+                worker.run().send(None)
+    except UsageError as mistake:
+        worker.outbox.note(MISTAKE, str(mistake))
+    except Exception as problem:
+        worker.outbox.note(ERROR, f"{traceback.format_exc()}{describe(problem)}")
+
+
+class _Outbox:
+    """Takes the place of the recorder. Writes an invocation at once, and a completion with the next event or `flush`."""
+
+    def __init__(self, pipe: int, name: str, zero_ns: int) -> None:
+        self._pipe, self._name, self._zero_ns = pipe, name, zero_ns
+        self._encode = msgspec.json.Encoder().encode_lines
+        self._waiting: list[Op] = []
+
+    def invoke(self, op: Op) -> Op:
+        self.complete(op)
+        self.flush()
+        return op
+
+    def complete(self, op: Op) -> Op:
+        force_setattr(op, "time", time.monotonic_ns() - self._zero_ns)
+        self._waiting.append(op)
+        return op
+
+    def note(self, f: str, value: Any) -> None:
+        self._waiting.append(Op(self._name, "info", f, value=value))
+        self.flush()
+
+    def flush(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        lines = self._encode(waiting)
+        if len(lines) <= PIPE_BUF:
+            os.write(self._pipe, lines)
+            return
+        for start in range(0, len(lines), PIECE_BYTES):
+            end = start + PIECE_BYTES
+            piece = Op(self._name, "info", PIECE, end >= len(lines), lines[start:end])
+            os.write(self._pipe, self._encode([piece]))
+
+
+class _Worker:
+    def __init__(
+        self,
+        client: type[Client],
+        job: Job,
+        tickets: socket.socket,
+        events: int,
+        connect: Callable[[Node], Transport],
+    ) -> None:
+        self._client, self._job, self._tickets, self._connect = client, job, tickets, connect
+        self._number = job.process % job.concurrency
+        self.outbox = _Outbox(events, str(self._number), job.zero_ns)
+        self.is_async = any(
+            inspect.iscoroutinefunction(method) and method is not getattr(Client, name, None)
+            for name, method in inspect.getmembers(client)
+        )
+        self.latest_routes: Routes = job.routes
+        self._routes = job.routes
+        """The routes of the current operation. They stay the same, so that its request goes to the recorded node."""
+        self._reported = (0, len(job.understood))
+
+    async def run(self) -> None:
+        job, outbox, backoff = self._job, self.outbox, Backoff()
+        sockets.begin(job.routes.nodes)
+        recorder, decode = cast("Any", outbox), msgspec.msgpack.Decoder(Ask).decode
+        process, invoker = job.process, self._make_invoker(job.process)
+        while ticket := await self._take_ticket():
+            ask, self._routes = decode(ticket), self.latest_routes
+            op = invoker.prepare(Op(process, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
+            done = await invoker.invoke(outbox.invoke(op), recorder)
+            if done.type == "info":
+                invoker.close()  # this may hang, so do it while the operation's time limit still applies
+                process += job.concurrency
+                invoker = self._make_invoker(process)
+            outbox.complete(done)
+            self._report_news()
+            if rest_ns := backoff.after(done):
+                outbox.flush()
+                await self._sleep(rest_ns / 1e9)
+        outbox.flush()
+        invoker.close()
+        await self._sleep(POLL_S * self.is_async)  # an `async` method `close` runs in the background
+
+    async def _take_ticket(self) -> bytes:
+        while True:
+            try:
+                return self._tickets.recv(TICKET_BYTES_MAX, socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                self.outbox.flush()
+            if not self.is_async:
+                return self._tickets.recv(TICKET_BYTES_MAX)
+            loop, arrived = asyncio.get_running_loop(), asyncio.Event()
+            loop.add_reader(self._tickets, arrived.set)
+            await arrived.wait()
+            loop.remove_reader(self._tickets)
+
+    async def _sleep(self, seconds: float) -> None:
+        if self.is_async:
+            await asyncio.sleep(seconds)
+        else:
+            time.sleep(seconds)
+
+    def _make_invoker(self, process: int) -> Invoker:
+        job, workload = self._job, WORKLOADS[self._job.workload]
+
+        def connect(part: Workload) -> Invoker:
+            connection = (_Connection if self.is_async else _InlineConnection)(
+                self._client,
+                self._choose,
+                lambda name: self._connect(next(each for each in self._routes.nodes if each.name == name)),
+                workload=part.name,
+                understood=job.understood,
+                suffix=job.suffix,
+                number=job.concurrency * parts_of(workload).index(part) + self._number,
+            )
+            connection.announce = self._announce
+            return part.invoker(connection, process, job.options)
+
+        return SeveralInvoker(workload, connect) if isinstance(workload, Several) else connect(workload)
+
+    def _choose(self, connected: Node | None) -> Node | None:
+        choices = self._routes.choices
+        chosen = choices.get(connected) or choices[None]
+        if chosen is None:  # no node leads, so look for news at the next attempt
+            self._routes = self.latest_routes
+        return chosen
+
+    def _announce(self, is_connecting: bool) -> None:
+        if is_connecting:
+            self._report_news()
+            sockets.forget_places()  # they belong to the previous client
+        self.outbox.note(CONNECTING, is_connecting)
+
+    def _report_news(self) -> None:
+        state = sockets.count_changes(), len(self._job.understood)
+        if state != self._reported:
+            self._reported = state
+            self.outbox.note(LEARNED, (self._job.understood, *sockets.report()))
+
+
+class _Connection(DriverConnection):
+    """Tells the pool while it connects, because an operation that gets no further has certainly failed."""
+
+    announce: Callable[[bool], None]
+
+    async def _reconnect(self, node: Node | None) -> Client:
+        self.announce(True)
+        try:
+            return await super()._reconnect(node)
+        finally:
+            self.announce(False)
+
+
+class _InlineConnection(_Connection):
+    """Calls blocking methods in this thread, without a time limit. The pool kills the process if they take too long."""
+
+    async def _run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        return function(*arguments, **keywords)
+
+    async def _await_node(self) -> Node:
+        while (node := self._choose(self._connected)) is None:
+            time.sleep(POLL_S)
+        return node
+
+    def _end_thread(self, *last_calls: Callable[[], Any]) -> None:
+        for call in last_calls:
+            with contextlib.suppress(Exception):
+                call()

@@ -1,0 +1,296 @@
+"""At `--rate max`, clients make no pauses. On real nodes, each of them runs in a process of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import signal
+import socket
+import socketserver
+import threading
+import time
+from collections import Counter
+from collections.abc import Coroutine, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from virtual_world import VirtualWorld
+
+import sunder
+from sunder.harness.core.world import Summary
+from sunder.history.alarms import Processes
+from sunder.workloads import WORKLOADS
+
+CALLS_MAX = 3_000
+"""After this many calls, the server becomes slow. This keeps the histories short on fast machines."""
+
+
+class Server(socketserver.ThreadingTCPServer):
+    """A register. It logs each call with the client's PID and the time."""
+
+    daemon_threads = True
+    request_queue_size = 100
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.values: dict[str, Any] = {}
+        self.calls: list[tuple[str, Any, int, int]] = []
+        self.turn = threading.Lock()
+        self.zero_ns = 0
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self) -> None:
+        with suppress(OSError):
+            for line in self.rfile:
+                f, key, value, pid = json.loads(line)
+                time.sleep(0.02 * (len(server.calls) > CALLS_MAX))
+                with server.turn:
+                    server.calls.append((f, value, pid, time.monotonic_ns() - server.zero_ns))
+                    if f == "write":
+                        server.values[key] = value
+                    answer = server.values.get(key)
+                self.wfile.write(json.dumps(answer).encode() + b"\n")
+
+
+server: Server
+
+
+@pytest.fixture(autouse=True)
+def serving() -> Iterator[None]:
+    global server
+    with Server() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield
+        server.shutdown()
+
+
+class Running(VirtualWorld):
+    """The server as the only node, in real time."""
+
+    cluster: sunder.Cluster
+
+    def now_ns(self) -> int:
+        return time.monotonic_ns() - server.zero_ns
+
+    async def sleep(self, delay_ns: int) -> None:
+        await asyncio.sleep(delay_ns / 1e9)
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Any:
+        return asyncio.create_task(coroutine)
+
+    def run(self, main: Coroutine[Any, Any, Any]) -> Any:
+        return asyncio.run(main)
+
+    async def start(self) -> None:
+        await self.cluster.begin()
+        server.zero_ns = time.monotonic_ns()
+
+    def endpoint(self, node: str) -> tuple[str, int]:
+        return "127.0.0.1", server.server_address[1]
+
+    async def scrape(self, node: str) -> None: ...
+
+    async def processes(self, *, recovered: bool) -> Processes:
+        return Processes((), {})
+
+    def output(self, node: str) -> Any:
+        return sunder.harness.core.world.Output("")
+
+    def summary(self) -> Summary:
+        return Summary()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Loopback(sunder.RealWorld):
+    name = "loopback"
+
+    def open(self, cluster: sunder.Cluster, folder: Path | None) -> Any:
+        world = Running(("n1",))
+        world.cluster = cluster
+        return world
+
+
+class Register(sunder.Client):
+    timeout_seconds = 60.0
+
+    def open(self, node: sunder.Node) -> None:
+        self.socket = socket.create_connection((node.address, node.port))
+        self.file = self.socket.makefile("rb")
+
+    def ask(self, f: str, key: str, value: Any = None) -> Any:
+        self.socket.sendall(json.dumps([f, key, value, os.getpid()]).encode() + b"\n")
+        return json.loads(self.file.readline())
+
+    def read(self, key: str) -> Any:
+        return self.ask("read", key)
+
+    def write(self, key: str, value: Any) -> None:
+        self.ask("write", key, value)
+
+
+class Async(sunder.Client):
+    timeout_seconds = 60.0
+
+    async def open(self, node: sunder.Node) -> None:
+        self.reader, self.writer = await asyncio.open_connection(node.address, node.port)
+
+    async def close(self) -> None:
+        self.writer.close()
+
+    async def ask(self, f: str, key: str, value: Any = None) -> Any:
+        self.writer.write(json.dumps([f, key, value, os.getpid()]).encode() + b"\n")
+        return json.loads(await self.reader.readline())
+
+    async def read(self, key: str) -> Any:
+        return await self.ask("read", key)
+
+    async def write(self, key: str, value: Any) -> None:
+        await self.ask("write", key, value)
+
+
+def run(kind: type[sunder.Client], workload: str = "register", **more: Any) -> sunder.Result:
+    class Single(sunder.Database):
+        client = kind
+        port = 1
+        command = lambda self, node, nodes: "true"  # noqa: E731
+
+    settings: dict[str, Any] = {"rate": math.inf, "time_seconds": 1.5, "concurrency": 4, **more}
+    test = sunder.Test(database=Single(), world=Loopback(nodes=1), workload=WORKLOADS[workload], **settings)
+    return sunder.run(test)
+
+
+def of_clients(result: sunder.Result) -> list[sunder.Op]:
+    return [op for op in result.history.events if isinstance(op.process, int)]
+
+
+@pytest.mark.parametrize("client", [Register, Async])
+def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[sunder.Client]) -> None:
+    result = run(client)
+    assert result.verdict is sunder.Valid.VALID, result
+    puts = {(op.type, op.value): op for op in of_clients(result) if op.f == "put"}
+    writes = [call for call in server.calls if call[0] == "write" and ("invoke", call[1]) in puts]
+    assert len(writes) == len(puts) // 2 > 20
+    for _, value, _, at_ns in writes:
+        assert puts["invoke", value].time <= at_ns <= puts["ok", value].time
+    # Checkers order events by their indexes. No write may be invoked after a later write has completed.
+    invoked = -1
+    for _, value, _, _ in writes:
+        invoked = max(invoked, puts["invoke", value].index)
+        assert invoked < puts["ok", value].index
+    assert all(a.time <= b.time for a, b in pairwise(result.history.events))
+    pids = {pid for _, _, pid, _ in writes} - {os.getpid()}
+    assert len(pids) == 4
+    assert not any(Path(f"/proc/{pid}/fd/0").exists() for pid in pids)
+
+
+class Caching(Register):
+    """Reads each key only once."""
+
+    def read(self, key: str) -> Any:
+        found = self.ask("read", key)
+        return vars(self).setdefault(key, found) if found else None
+
+
+def test_a_stale_read_is_found() -> None:
+    result = run(Caching, keys=2)
+    assert result.verdict is sunder.Valid.INVALID
+    assert "linearizab" in str(result)
+
+
+class Unreliable(Register):
+    """Client 0 hangs in a write, client 1 dies in one, client 2 hangs in a read, and client 3 while it connects."""
+
+    timeout_seconds = 0.5
+
+    def open(self, node: sunder.Node) -> None:
+        time.sleep(1000 * (self.number == 3))
+        super().open(node)
+
+    def read(self, key: str) -> Any:
+        time.sleep(1000 * (self.number == 2))
+        return super().read(key)
+
+    def write(self, key: str, value: Any) -> None:
+        super().write(key, value)
+        if self.number == 1:
+            os.kill(os.getpid(), signal.SIGKILL)
+        time.sleep(1000 * (self.number == 0))
+
+
+def test_clients_that_hang_or_die_are_replaced() -> None:
+    result = run(Unreliable, concurrency=5, time_seconds=3)
+    assert not result.anomalies and result.verdict is not sunder.Valid.HARNESS_ERROR, result
+    events = of_clients(result)
+    outcomes = {(int(op.process) % 5, op.f, op.type, op.error) for op in events}
+    late = "TimeoutError: no answer in 0.5 s"
+    assert outcomes >= {
+        (0, "put", "info", late),
+        (1, "put", "info", "the process of the client has died"),
+        (2, "get", "fail", late),
+    }
+    assert {each[2:] for each in outcomes if each[0] == 3} == {
+        ("invoke", None),
+        ("fail", f"no connection: {late}"),
+    }
+    assert Counter(op.type == "invoke" for op in events)[True] * 2 == len(events)
+    assert {5, 6, 7, 8} <= {op.process for op in events}
+
+
+class Large(Register):
+    def read(self, key: str) -> Any:
+        return super().read(key)
+
+    def generate(self) -> str:
+        self.ask("read", "")
+        time.sleep(0.01)
+        return f"{os.getpid()}-{time.monotonic_ns()}-" * 1_000
+
+
+def test_events_that_exceed_an_atomic_write_arrive_whole() -> None:
+    ids = [op.value for op in of_clients(run(Large, "unique-ids")) if op.type == "ok"]
+    assert len(ids) > 10
+    assert all(each == each[: len(each) // 1_000] * 1_000 for each in ids)
+
+
+class Mistaken(Register):
+    def generate(self) -> Any:
+        return 0.5
+
+
+def test_a_mistake_in_a_client_ends_the_run_with_its_message() -> None:
+    with pytest.raises(sunder.UsageError, match=r"generate\(\) returned 0.5, but should return the new id"):
+        run(Mistaken, "unique-ids")
+
+
+def test_a_client_that_no_other_process_can_import_runs_in_this_one() -> None:
+    class Local(Register):
+        pass
+
+    result = run(Local, time_seconds=0.5)
+    assert {pid for _, _, pid, _ in server.calls} == {os.getpid()}
+    [reason] = result.history.select_observations("shared-process")
+    assert reason.value == "another process cannot import the client"
+
+
+def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
+    faults = "- {at: 0.2s, fault: kill, nodes: [n1, n2, n3]}"
+    test = sunder.Test(
+        database=sunder.databases.Dynamo(),
+        world=sunder.Simulator(nodes=3),
+        workload=sunder.workloads.REGISTER,
+        script=sunder.FaultScript(faults),
+        rate=math.inf,
+        time_seconds=2,
+        seed=1,
+    )
+    result = sunder.run(test)
+    counts = Counter(op.type for op in of_clients(result))
+    assert counts["ok"] > 100 < counts["fail"] < 1_000
+    assert result.history.header.config["rate"] == "max"
