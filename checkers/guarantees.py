@@ -222,6 +222,26 @@ class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The maximum time without service after a fault."""
 
 
+class ResourceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The most that each node may use."""
+
+    memory_bytes_max: Annotated[int, msgspec.Meta(gt=0, le=2**62)] | None = None
+    disk_bytes_max: Annotated[int, msgspec.Meta(gt=0, le=2**62)] | None = None
+    files_max: Annotated[int, msgspec.Meta(gt=0, le=2**62)] | None = None
+    latency_seconds_max: Annotated[float, msgspec.Meta(gt=0, le=1e9)] | None = None
+    """The limit for the 99th percentile of the node's successful operations."""
+
+    def by_resource(self) -> dict[str, int]:
+        """Returns the limits that are set. The one for latency is in nanoseconds."""
+        limits = {
+            "memory": self.memory_bytes_max,
+            "disk": self.disk_bytes_max,
+            "files": self.files_max,
+            "latency": round((self.latency_seconds_max or 0) * 1e9),
+        }
+        return {name: limit for name, limit in limits.items() if limit}
+
+
 GUARANTEE_TYPES: dict[str, Any] = {
     "lost_writes": bool | Losses,
     "siblings": bool,
@@ -253,6 +273,7 @@ GUARANTEE_TYPES: dict[str, Any] = {
     "formation": bool,
     "digests": bool | DigestsGuarantee,
     "preload": bool,
+    "resources": Literal[False] | ResourceGuarantee,
 }
 """Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""
 
@@ -279,7 +300,7 @@ def usual_guarantee(checker: str) -> Any:
 
     Returns None if the guarantee needs parameters that only the user knows, such as a limit.
     """
-    return {"outages": None, "properties": None}.get(checker, True)
+    return {"outages": None, "properties": None, "resources": None}.get(checker, True)
 
 
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:

@@ -13,6 +13,7 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.registry import GUARANTEES, OF_EVERY_SYSTEM
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import BACKUP, Header
@@ -67,6 +68,7 @@ KINDS = {
     "effects": ("api", "the answers that are compared show the effects of writes"),
     "pairs": ("api", "every operation answers, and every pair of them runs at once"),
     "difference": ("api", "the reference answers the same, but {}"),
+    "limit": ("resources", "no node exceeds the limit for {}"),
     "load": ("availability", "enough operations succeed, during the faults and after them"),
 }
 """The obligations that are not named after a checker, each with the checker that proves it and with its claim."""
@@ -110,6 +112,8 @@ def proved_by(checker: str, header: Header) -> list[str]:
             return [f"log:{node}" for node in header.nodes]
         case "properties":
             return [f"property:{name}" for name in _properties(header.guarantees.get(checker))] or [checker]
+        case "resources":
+            return [f"limit:{name}" for name in _limits(header.guarantees.get(checker))] or [checker]
         case "api":
             return ["api", "effects", "pairs"]
         case "faults":
@@ -129,6 +133,13 @@ def _properties(declared: Any) -> list[str]:
     kinds = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
     named = [kinds.get("always"), kinds.get("grows")]
     return [name for each in named if isinstance(each, dict) for name in cast("dict[str, Any]", each)]
+
+
+def _limits(declared: Any) -> list[str]:
+    try:
+        return [*msgspec.convert(declared, ResourceGuarantee).by_resource()]
+    except msgspec.ValidationError:  # the checker says what is wrong
+        return []
 
 
 def checker_of(obligation: str) -> str:

@@ -23,7 +23,7 @@ FOLDERS = {
     "collections": "set_full cart counter queue partitioned_log unique_ids",
     "transactions": "bank write_skew",
     "api": "api",
-    "health": "availability outages logs crashes properties formation digests preload faults restore commands",
+    "health": "availability outages logs crashes properties formation digests preload resources faults restore commands",
 }
 """The checkers in each folder."""
 
@@ -72,6 +72,7 @@ OF_EVERY_SYSTEM = (
     "formation",
     "digests",
     "preload",
+    "resources",
     "faults",
     "restore",
 )
@@ -111,6 +112,7 @@ GUARANTEES = {
     "formation": "the nodes form one cluster before the first fault",
     "digests": "all members report the same digest of their data at the end",
     "preload": "the data that was there before the test survives it",
+    "resources": "no node exceeds the limits for memory, disk space, open files and latency",
     "faults": "every requested fault has an effect, and ends when it is healed",
     "restore": "a restore brings back the data of the backup",
 }

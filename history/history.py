@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -141,7 +142,13 @@ class History:
     @cached_property
     def timeline(self) -> Timeline:
         """The clients' operations of the whole run at a coarse grain. Nested operations are left out."""
-        return Timeline(o for o in self.client if o.parent is None)
+        timeline = Timeline()
+        with suppress(compiled.NoColumns):
+            if self.suits_kernels:
+                timeline.extend_by_columns(self.columns)
+                return timeline
+        timeline.extend(o for o in self.client if o.parent is None)
+        return timeline
 
     @cached_property
     def harness_operations(self) -> tuple[Operation, ...]:

@@ -7,10 +7,12 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from operator import add
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from sunder.history.op import Op
 
 if TYPE_CHECKING:
-    from sunder.history.history import Operation
+    from sunder.history.columns import Columns
 
 BINS_MAX = 1024
 WIDTH_NS_MIN = 125_000_000
@@ -23,6 +25,16 @@ EDGES_NS = tuple(round(1_000 * 2 ** (step / 8)) for step in range(28 * 8))
 _FAIL, _INFO = -2, -1
 _EMPTY = array("I", [0] * (len(EDGES_NS) + 3))
 """The counts of one node in one bin: successful operations for each bucket of latency, then `fail`, then `info`."""
+
+
+class Operation(Protocol):
+    """An invocation with its completion, as in history.py."""
+
+    @property
+    def invoke(self) -> Op: ...
+
+    @property
+    def complete(self) -> Op | None: ...
 
 
 class Tally(NamedTuple):
@@ -56,7 +68,6 @@ class Timeline:
     The result depends only on the operations, and not on their order or on how they were split into batches.
 
     >>> from sunder.history.history import Operation
-    >>> from sunder.history.op import Op
     >>> put = Op(0, "invoke", "put", node="n1")
     >>> timeline = Timeline([Operation(put, Op(0, "ok", "put", time=2_048_000)), Operation(put)])
     >>> whole = timeline.tally()
@@ -74,18 +85,39 @@ class Timeline:
 
     def extend(self, operations: Iterable[Operation]) -> None:
         """Counts these operations of clients. An operation that never completed counts as `info` at its start."""
+        ends = ((o.invoke, o.complete or o.invoke) for o in operations)
+        self._count((asked.node, done.type, asked.time, done.time) for asked, done in ends)
+
+    def extend_by_columns(self, table: Columns) -> None:
+        """Counts the operations of a large history that are not nested, without an object for each."""
+        nodes, types = (*table.nodes, None), ("ok", "fail", "info")
+        for first in range(0, len(table.invoked), 50_000):
+            columns = (
+                table.parent,
+                table.completed,
+                table.node,
+                table.kind,
+                table.asked_ns,
+                table.answered_ns,
+            )
+            rows = zip(*(each[first : first + 50_000].tolist() for each in columns), strict=True)
+            self._count(
+                (nodes[node], types[kind], asked_ns, asked_ns if completed < 0 else answered_ns)
+                for parent, completed, node, kind, asked_ns, answered_ns in rows
+                if parent < 0
+            )
+
+    def _count(self, operations: Iterable[tuple[str | None, str, int, int]]) -> None:
         counts, width_ns = self._counts, self.width_ns
-        for operation in operations:
-            invoke = operation.invoke
-            done = operation.complete or invoke
+        for node, outcome, asked_ns, ended_ns in operations:
             try:
-                row = counts[invoke.node][done.time // width_ns]
+                row = counts[node][ended_ns // width_ns]
             except KeyError:
-                row, width_ns = self._row(invoke.node, done.time), self.width_ns
-            if done.type == "ok":
-                row[bisect_right(EDGES_NS, done.time - invoke.time)] += 1
+                row, width_ns = self._row(node, ended_ns), self.width_ns
+            if outcome == "ok":
+                row[bisect_right(EDGES_NS, ended_ns - asked_ns)] += 1
             else:
-                row[_FAIL if done.type == "fail" else _INFO] += 1
+                row[_FAIL if outcome == "fail" else _INFO] += 1
 
     @property
     def nodes(self) -> list[str | None]:

@@ -32,6 +32,10 @@ NUMBERS = (
     "preload_mb",
     "outage_max_seconds",
     "convergence_max_seconds",
+    "memory_max_mb",
+    "disk_max_mb",
+    "files_max",
+    "latency_max_seconds",
 )
 """The fields that are the same in `Settings` and in `Test`."""
 

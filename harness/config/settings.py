@@ -116,6 +116,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "fail if the replicas need longer than this to agree after the last heal", low=0.001, high=86_400
         ),
     ] = None
+    memory_max_mb: Annotated[int | None, Help("fail if a node uses more memory, such as 500MB", low=1)] = None
+    disk_max_mb: Annotated[
+        int | None, Help("fail if a node's data directory takes more space, such as 2GB", low=1)
+    ] = None
+    files_max: Annotated[int | None, Help("fail if a node has more open files and sockets", low=1)] = None
+    latency_max_seconds: Annotated[
+        float | None,
+        Help("fail if more than 1 % of a node's successful operations take longer", low=0.00001, high=240),
+    ] = None
     runs: Annotated[str, Help("directory for run folders", "DIRECTORY")] = "runs"
     leave_running: Annotated[
         bool, Help("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)

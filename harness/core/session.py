@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core import guarantees, samples
@@ -212,7 +214,8 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         supporting=test.supporting_nodes,
         guarantees=guaranteed
         | ({"outages": {"seconds_max": limit}} if limit else {})
-        | ({"preload": True} if test.preload_mb else {}),
+        | ({"preload": True} if test.preload_mb else {})
+        | ({"resources": msgspec.to_builtins(test.limits)} if test.limits.by_resource() else {}),
         families=tuple(supports),
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=dict(test.config),

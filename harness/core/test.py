@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol, cast
 
+from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
@@ -92,6 +93,14 @@ class Test:
     """The maximum time for which a fault may leave all clients without service."""
     convergence_max_seconds: float | None = None
     """The maximum time from the last heal until the replicas agree."""
+    memory_max_mb: int | None = None
+    """The maximum memory of a node."""
+    disk_max_mb: int | None = None
+    """The maximum size of a node's data directory."""
+    files_max: int | None = None
+    """The maximum number of open files and sockets of a node."""
+    latency_max_seconds: float | None = None
+    """The maximum for the 99th percentile of the latency of a node's successful operations."""
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""
@@ -169,6 +178,11 @@ class Test:
             signatures=find_signatures(client) if self.workload.name == API.name else (),
             streams_deletes=streams and has_method(client, "delete"),
         )
+
+    @property
+    def limits(self) -> ResourceGuarantee:
+        memory, disk = (mb and mb * 10**6 for mb in (self.memory_max_mb, self.disk_max_mb))
+        return ResourceGuarantee(memory, disk, self.files_max, self.latency_max_seconds)
 
     @property
     def time_ns(self) -> int:

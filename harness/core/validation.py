@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import OF_EVERY_SYSTEM
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core import guarantees
@@ -140,6 +141,10 @@ def _of_limits(test: Test) -> Iterator[str]:
     database = test.database
     if test.reseed and test.reseed[-1][0] >= test.time_seconds:
         yield f"another seed has no effect from {test.time_seconds:g} s on, because clients stop then: choose an earlier time"
+    for name in test.limits.by_resource():
+        if name not in (*test.world.measures, "latency"):
+            what = f"the {RESOURCES[name].title} of a node {test.world.where}"
+            yield f"{what} cannot be measured: leave out --{name}-max, or use --world docker"
     if test.preload_mb and not all(hasattr(database.client_type(), f) for f in NEEDED["register"]):
         yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
     if test.convergence_max_seconds and "convergence" not in database.guarantees_by_checker(test.workload):

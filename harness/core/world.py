@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from sunder.checkers.health.resources import Usage
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client
 from sunder.harness.core.progress import Progress
@@ -56,6 +57,8 @@ class World:
     """Whether a run takes far longer than the test's own time. Campaigns then wait longer, and shrink no failures."""
     restarts_nodes: ClassVar[bool] = False
     """Whether the world starts killed nodes again by itself."""
+    measures: ClassVar[tuple[str, ...]] = ()
+    """What `RunningWorld.measure` can find out about a node: `memory`, `disk` and `files`."""
 
     nodes: int = 5
     """The number of nodes, unless the world finds them itself."""
@@ -230,6 +233,10 @@ class RunningWorld(Protocol):
 
     async def scrape(self, node: str) -> bytes | None:
         """Returns the node's metrics page, or None if it does not answer. Raises Unsupported if there is no such page."""
+        ...
+
+    async def measure(self, node: str) -> Usage:
+        """Returns what the node uses now, as far as this can be measured. Called only if `World.measures` is not empty."""
         ...
 
     async def cluster_state(self) -> ClusterState:

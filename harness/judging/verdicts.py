@@ -127,7 +127,8 @@ def _select_suitable_checkers(header: Header) -> list[str]:
 
     workload = WORKLOADS.get(header.workload)
     if workload is None:
-        listed = [*registry.GUARANTEES, *(name for name in registry.CHECKERS if name in header.guarantees)]
+        usual = (name for name in registry.GUARANTEES if name != "resources")  # it needs samples or limits
+        listed = [*usual, *(name for name in registry.CHECKERS if name in header.guarantees)]
     else:
         # Other databases declare guarantees only for this workload, so all of them count.
         judgeable = (
@@ -152,10 +153,20 @@ def _select_needed_checkers(history: History) -> list[str]:
     measuring = [*header.checkers] or [
         *_select_suitable_checkers(header),
         *["outages"] * bool(header.families and "commands" not in header.guarantees),
+        *["resources"] * _shows_growth(history),
     ]
     # The simulator records an invariant of the store only if it was broken.
     broken = ["invariants"] if not header.checkers and history.select_observations("invariant") else []
     return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]
+
+
+def _shows_growth(history: History) -> bool:
+    """Whether the nodes were sampled for so long that growth can be told from warm-up."""
+    if not history.select_observations("resources"):
+        return False
+    from sunder.checkers.health.resources import GROWTH_NS_MIN
+
+    return history.last_ns >= GROWTH_NS_MIN
 
 
 def _failures_in(history: History) -> Iterator[Failure]:

@@ -38,6 +38,7 @@ WHOLE = {
     "commands": "one command proves it",
     "digests": "the first and the last answer of two members prove it",
     "preload": "one observation proves it",
+    "resources": "one sample proves it, or only the whole history",
     "faults": "it never condemns",
     "invariants": "the simulator's record and the write prove it",
     "crashes": "one or two observations prove it",

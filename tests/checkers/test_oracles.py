@@ -136,6 +136,7 @@ WITHOUT = {
     "formation": "tests/harness/test_formation.py and tests/fooling have every case",
     "restore": "test_restore.py and tests/fooling have every case",
     "preload": "its definition is a comparison of what was written and what was read",
+    "resources": "its definition is a comparison with a limit; tests/harness/test_resources.py has shapes of growth",
     "digests": "tests/harness/test_digests.py has every case",
     "crashes": "its golden histories have every case",
     "properties": "its golden histories have every case",

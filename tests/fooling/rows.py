@@ -72,6 +72,7 @@ LONG_CUT = "at: 3.5s, fault: partition, between: [[n1, n2], [n3]], for: 3s"
 AT_POINT = "at: 3.5s, fault: {}-at-point, nodes: n1, point: {}, hold: 0.6s, wait: 3s, for: 1s"
 LONGER = "--time 9s"
 """Leaves time for several looks at a fault that has ended early, even on a busy machine."""
+LIMITS = "--memory-max 150MB --disk-max 100MB --files-max 150"
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
@@ -79,7 +80,9 @@ BACKUP = {"backup": ("backup",)}
 VARIANTS = {
     # Correct
     "none": Variant(
-        "valid", faults=(AWAIT_ARM, ARM, COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s")
+        "valid",
+        faults=(AWAIT_ARM, ARM, COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s"),
+        flags=LIMITS,
     ),
     # The database raises an alarm
     "aborts": Variant("invalid", "node:n3", (ARM,)),
@@ -187,6 +190,9 @@ VARIANTS = {
     "point-is-never-reached": Variant(
         "unknown", "fault:point", (AT_POINT.format("kill", "before sync snapshot"),), is_nightly=True
     ),
+    # Limits
+    "leaks-memory": Variant("invalid", "limit:memory", (ARM,), flags=LIMITS),
+    "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS, is_nightly=True),
 }
 
 Row = tuple[str, dict[str, str]]

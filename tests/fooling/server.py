@@ -197,6 +197,12 @@ class Node:
                 os._exit(0)
             case "thread-dies" | "thread-dies-in-a-log-file":
                 threading.Thread(target=lambda: {}["compaction"], name="compactor").start()
+            case "leaks-memory" | "leaks-files":
+                leaked = []
+                for _ in range(20):
+                    leaked += [b"x" * 10**7] if DEFECT == "leaks-memory" else [os.pipe() for _ in range(10)]
+                    await asyncio.sleep(0.05)
+                await asyncio.Event().wait()
             case "assertion-of-the-sdk":
                 said = {"hit": True, "must_hit": True, "assert_type": "always", "display_type": "Always"}
                 said |= {"message": "the log has no gap", "id": "the log has no gap", "condition": False}

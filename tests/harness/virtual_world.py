@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import cached_property
 from typing import Any
 
+from sunder.checkers.health.resources import Usage
 from sunder.harness.core.transport import Transport
 from sunder.harness.core.world import Summary, Support
 from sunder.harness.worlds.nodes.transport import NodeTransport
@@ -118,6 +119,9 @@ class VirtualWorld:
 
     async def absent(self) -> dict[str, str]:
         return {}
+
+    async def measure(self, node: str) -> Usage:
+        return Usage()
 
     async def cluster_state(self) -> ClusterState:
         return ClusterState()

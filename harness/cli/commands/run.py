@@ -43,7 +43,8 @@ from sunder.history.history import History
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive vary preset mutant",
-    "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted outage_max convergence_max",
+    "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted",
+    "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
     "Kubernetes": "kubernetes manifest context namespace service operator helper_image",
@@ -266,6 +267,8 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
     if time := agreement.read_agreement(result.checks):
         screen.out(f"agreed   {agreement.in_words(time)}")
     for verdict in result.checks:
+        if verdict.checker == "resources" and (growth := verdict.evidence.get("summary")):
+            screen.prose(f"usage    {growth}")
         if verdict.checker in ("properties", "logs") and (never := verdict.evidence.get("never")):
             screen.out(f"never    {'; '.join(never)}")
     if settings.mutant is not None:

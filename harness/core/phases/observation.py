@@ -12,6 +12,7 @@ from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
 from sunder.harness.core.phases.load import Load
+from sunder.harness.core.phases.usage import is_sampled, record_usage
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.properties import Violated, properties_of
 from sunder.harness.core.session import Session
@@ -49,7 +50,7 @@ async def record_formation_again(session: Session) -> None:
 
 
 class Observation:
-    """Records the state of all nodes and links, the user's properties, and what the inspector sees. Reports the progress.
+    """Records the state of all nodes and links, their resources, the user's properties, and what the inspector sees. Reports the progress.
 
     If `test.observes` is False, records only the user's own properties.
     """
@@ -62,6 +63,8 @@ class Observation:
         self._tasks: list[Any] = []
         self._watching: list[Any] = []
         """The tasks that ask the nodes about the user's own properties."""
+        self._sampling: list[Any] = []
+        """The tasks that measure what the nodes use."""
         self._answers: dict[tuple[str, str], dict[str, Any]] = {}
         """Maps each node and property to the latest value of each fact. An answer that is not a dict counts as one fact
         with an empty name."""
@@ -78,6 +81,11 @@ class Observation:
                 )
                 for node in session.world.nodes
             ]
+        if is_sampled(session.test):
+            self._sampling = [
+                session.world.spawn(record_usage(session, node), name=f"usage-{node}")
+                for node in (*session.world.nodes, *session.test.supporting_nodes)
+            ]
         if session.test.observes:
             self._tasks = [
                 session.world.spawn(
@@ -91,7 +99,7 @@ class Observation:
         """Stops the observations. By default, waits until those in progress have ended."""
         absent = await self._await_properties() if wait and self._watching else {}
         self._goes_on = False
-        for task in self._watching:
+        for task in (*self._watching, *self._sampling):
             if task.done():
                 task.result()  # raises UsageError if the user's code is wrong
             task.cancel()

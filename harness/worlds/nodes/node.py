@@ -45,9 +45,9 @@ CHILDREN_END_S = 2.0
 TREE = """
 tree=
 tree() {
-  local list each
+  local list each children
   tree+=" $1"
-  for list in /proc/$1/task/*/children; do for each in $(<$list); do tree $each; done; done
+  for list in /proc/$1/task/*/children; do children=; read -r children <$list; for each in $children; do tree $each; done; done
 }
 """
 """A bash function that adds a process and all its descendants to the variable `tree`."""
@@ -184,6 +184,11 @@ class RunningNode:
     def root(self) -> str:
         """The path at which the node's shell sees the files of the program."""
         return ""
+
+    @property
+    def is_launched(self) -> bool:
+        """Whether the program has been started, and has been neither signalled to end nor seen to exit."""
+        return bool(self.pid) and not (self._has_ended or self._cause)
 
     @property
     def pids(self) -> list[int]:

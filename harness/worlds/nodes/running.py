@@ -15,6 +15,7 @@ from weakref import WeakSet
 import msgspec
 
 from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.checkers.health.resources import Usage
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
@@ -23,7 +24,7 @@ from sunder.harness.core.client import Client, Node
 from sunder.harness.core.services import Service
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
-from sunder.harness.worlds.nodes import names
+from sunder.harness.worlds.nodes import names, usage
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.collection import Collection
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
@@ -369,6 +370,9 @@ class NodesWorld:
                 return None
         head, _, page = response.partition(b"\r\n\r\n")
         return page if head.startswith(b"HTTP/1.1 200") else None
+
+    async def measure(self, node: str) -> Usage:
+        return await usage.measure(self._nodes[node])
 
     async def cluster_state(self) -> ClusterState:
         """Returns the current state of every node and link.

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 class RealWorld(World):
     """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
 
+    measures = ("memory", "disk", "files")
+
     moves_controller: ClassVar[bool] = False
     """Whether the controller runs on Linux, whatever the system of this machine is."""
 

@@ -15,6 +15,7 @@ from functools import cache, partial
 from types import FrameType
 from typing import Any
 
+from sunder.checkers.health.resources import Usage
 from sunder.harness.common.draws import Draws, Latencies, table_of
 from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.core.client import Client
@@ -251,6 +252,9 @@ class SimWorld:
         if machine.node is None or not machine.serving or machine.state != "running":
             return None
         return machine.node.exposition()
+
+    async def measure(self, node: str) -> Usage:
+        return Usage(disk=sum(len(file.cache) for file in self.machines[node].platter.names.values()))
 
     restart_ns = 0
 

@@ -43,6 +43,7 @@ class Simulator(World):
     name = "sim"
     where = "in the simulator"
     simulated = True
+    measures = ("disk",)
     deterministic = True
 
     def open(self, cluster: Cluster, folder: Path | None) -> SimWorld:

@@ -1,0 +1,299 @@
+"""Judges the memory, disk space, open files and latency of each node: reports growth, and enforces the user's limits.
+
+The harness samples each node during the run (harness/core/phases/usage.py). Latencies come from the history's timeline.
+
+Growth never fails a run, because data grows too, and so does a log until its first compaction. To find growth,
+`find_growth` drops the first quarter of the samples as warm-up, and cuts the rest into seven parts. The floor of a part
+is a value near its minimum, so garbage that waits for a collection does not count. A resource grows if the floors rise
+all the way, and at the end at least half as fast as at the beginning.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby, pairwise
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
+from sunder.checkers.verdict import Anomaly, Proof, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
+from sunder.history.compiled import NoColumns
+from sunder.history.history import History, Operation
+from sunder.history.op import PROBE, Header
+
+OBSERVATION = "resources"
+
+GROWTH_NS_MIN = 300 * 10**9
+"""In a shorter time, growth cannot be told from warm-up."""
+PARTS = 7
+PART_SAMPLES_MIN = 4
+
+QUANTILE = 0.99
+OPERATIONS_MIN = 100
+"""The number of successful operations from which a node has a 99th percentile."""
+
+EMPTY_BYTES = 4096
+"""The size of an empty directory."""
+
+Amount = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+
+
+class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a node uses at one moment. It is the value of the observation `resources`. None means not measured."""
+
+    memory: Amount | None = None
+    """The bytes of anonymous memory of all its processes, including swap. Files in the page cache do not count."""
+    disk: Amount | None = None
+    """The bytes that its data directory takes."""
+    files: Amount | None = None
+    """The open file descriptors of all its processes, including sockets."""
+    exits: Amount = 0
+    """How often its program has exited so far."""
+
+
+class Resource(NamedTuple):
+    """Something that a node uses. Smaller growth than `rise_min`, or than `share_min` of the first value, is noise."""
+
+    title: str
+    unit: str
+    rise_min: float
+    share_min: float = 0.05
+
+    def text(self, amount: float) -> str:
+        """
+        >>> RESOURCES["memory"].text(1_234_567), RESOURCES["latency"].text(2.5e9), RESOURCES["files"].text(1234.4)
+        ('1.23 MB', '2.5 s', '1,234')
+        """
+        for size, unit in UNITS.get(self.unit, ()):
+            if amount >= size:
+                return f"{amount / size:.{3 if amount < 999 * size else 4}g} {unit}"
+        return f"{amount:,.0f} {self.unit}".rstrip()
+
+
+UNITS = {
+    "B": ((1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")),
+    "ns": ((1e9, "s"), (1e6, "ms"), (1e3, "µs")),
+}
+
+RESOURCES = {
+    "memory": Resource("memory", "B", 2e6),
+    "disk": Resource("disk space", "B", 2e6),
+    "files": Resource("open files", "", 10),
+    "latency": Resource("median latency", "ns", 1e6, share_min=0.5),
+}
+SAMPLED = ("memory", "disk", "files")
+
+
+class Point(NamedTuple):
+    at_ns: int
+    amount: int
+    exits: int = 0
+
+
+class Growth(msgspec.Struct, frozen=True):
+    """A resource of a node that grew until the end. The amounts are in the resource's unit."""
+
+    resource: str
+    node: str
+    first: int
+    last: int
+    per_hour: int
+
+    def __str__(self) -> str:
+        resource = RESOURCES[self.resource]
+        first, last, rate = map(resource.text, (self.first, self.last, self.per_hour))
+        return f"{resource.title} of {self.node} by {rate} an hour (from {first} to {last})"
+
+
+class Resources:
+    name = "resources"
+    rank = (*RESOURCES,)
+
+    def check(self, history: History) -> Verdict:
+        limits = guarantee_of(history, self.name, ResourceGuarantee).by_resource()
+        try:
+            samples = read_samples(history)
+        except msgspec.ValidationError as problem:
+            return conclude(history, self, undecided=f"the samples of resources are malformed: {problem}")
+        found: list[Anomaly] = []
+        proofs: list[Proof] = []
+        for name, limit in limits.items():
+            if name == "latency":
+                found += _slow_nodes(history, limit)
+                proofs.append(_prove_latency(history))
+            else:
+                firsts = (next(_excesses(own, name, limit), None) for own in samples.values())
+                found += filter(None, firsts)
+                proofs.append(_prove_sampled(history.header, samples, name))
+        growth = [*_list_growth(history, samples)]
+        evidence = {"samples": sum(map(len, samples.values())), "growth": msgspec.to_builtins(growth)}
+        evidence |= {"summary": f"still growing at the end: {_summarize(growth)}"} if growth else {}
+        undecided = "" if limits or samples else "no resources were measured, and no limit was set"
+        return conclude(history, self, found, undecided, evidence=evidence, proofs=proofs)
+
+
+Samples = dict[str, list[tuple[Operation, Usage]]]
+"""The observations of each node in order, each with its value."""
+
+
+def read_samples(history: History) -> Samples:
+    """Returns the samples of a history. Raises msgspec.ValidationError if one of them is malformed."""
+    found: Samples = {}
+    for op in history.select_observations(OBSERVATION):
+        found.setdefault(str(op.node), []).append((op, msgspec.convert(op.value, Usage)))
+    return dict(sorted(found.items()))
+
+
+def list_points(samples: Sequence[tuple[Operation, Usage]], resource: str) -> list[Point]:
+    amounts = ((op, usage, getattr(usage, resource)) for op, usage in samples)
+    return [Point(op.end_ns, amount, usage.exits) for op, usage, amount in amounts if amount is not None]
+
+
+# Limits
+
+
+def find_broken_limits(header: Header, op: Operation) -> list[Anomaly]:
+    """Returns an anomaly for each limit that one new operation breaks. It is cheap, and accepts any operation.
+
+    The limit for latency concerns the whole run, so no single operation breaks it.
+    """
+    given = header.guarantees.get(Resources.name)
+    if not given or op.f != OBSERVATION or op.process != PROBE or op.type != "ok":
+        return []
+    try:
+        limits = msgspec.convert(given, ResourceGuarantee).by_resource()
+        sample = op, msgspec.convert(op.value, Usage)
+    except msgspec.ValidationError:  # the checker says what is wrong
+        return []
+    return [each for name in SAMPLED if name in limits for each in _excesses([sample], name, limits[name])]
+
+
+def _excesses(samples: Sequence[tuple[Operation, Usage]], name: str, limit: int) -> Iterator[Anomaly]:
+    resource = RESOURCES[name]
+    for op, usage in samples:
+        if (amount := getattr(usage, name) or 0) > limit:
+            shown = resource.text(amount)
+            shown = f"{amount:,} {resource.unit}" if shown == resource.text(limit) else shown
+            used = f"{shown} of {resource.title}" if resource.unit else f"{shown} {resource.title}"
+            message = f"Limit exceeded: {op.node} used {used} at {op.end_ns / 1e9:,.1f} s; the limit is {resource.text(limit)}"
+            yield anomaly(name, None, message, [(op, f"shows {used}")], obligation=f"limit:{name}")
+
+
+def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
+    obligation, resource = f"limit:{name}", RESOURCES[name]
+    amounts = {node: [p.amount for p in list_points(own, name)] for node, own in samples.items()}
+    peaks = {node: max(own) for node, own in amounts.items() if own}
+    advice = ": if the database keeps its files elsewhere, name the directory with `data` in its class"
+    # A proxy may have no data directory.
+    needed = header.serving if name == "disk" else header.nodes
+    if not peaks or not peaks.keys() >= {*needed}:
+        missing = ", ".join(node for node in needed if node not in peaks) or "any node"
+        return mark_unmet(
+            obligation, f"no sample shows the {resource.title} of {missing}{advice * (name == 'disk')}"
+        )
+    top = max(peaks, key=peaks.__getitem__)
+    if name == "disk" and peaks[top] <= EMPTY_BYTES:
+        return mark_unmet(obligation, f"the data directories stayed empty{advice}")
+    count = sum(map(len, amounts.values()))
+    return mark_met(obligation, f"the highest of {count:,} samples is {resource.text(peaks[top])}, on {top}")
+
+
+def _percentiles(history: History) -> dict[str | None, int]:
+    """Returns the 99th percentile of the latency in nanoseconds, for each node that has served enough operations."""
+    tallies = {node: history.timeline.tally([node]) for node in history.timeline.nodes}
+    return {
+        node: each.latency_ns(QUANTILE) or 0 for node, each in tallies.items() if each.ok >= OPERATIONS_MIN
+    }
+
+
+def _prove_latency(history: History) -> Proof:
+    if not (percentiles := history.once(_percentiles)):
+        return mark_unmet(
+            "limit:latency", f"no node has served {OPERATIONS_MIN} operations: raise --time or --rate"
+        )
+    top = max(percentiles, key=percentiles.__getitem__)
+    highest = RESOURCES["latency"].text(percentiles[top])
+    return mark_met("limit:latency", f"the highest 99th percentile is {highest}, through {top or 'any node'}")
+
+
+def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:
+    text = RESOURCES["latency"].text
+    for node, percentile_ns in history.once(_percentiles).items():
+        if percentile_ns > limit_ns:
+            message = (
+                f"Limit exceeded: the slowest 1 % of the operations through {node or 'any node'} took "
+                f"{text(percentile_ns)} or more; the limit is {text(limit_ns)}"
+            )
+            # An excerpt may have none of the slow operations.
+            slow = [op for op in _find_slowest(history, node) if _took_ns(op) > limit_ns]
+            steps = [(op, f"one of them, which took {text(_took_ns(op))}") for op in slow]
+            yield anomaly("latency", None, message, steps, obligation="limit:latency")
+
+
+def _find_slowest(history: History, node: str | None) -> list[Operation]:
+    """Returns the node's slowest successful operation, or an empty list."""
+    if history.suits_kernels and not history.is_excerpt:
+        with suppress(NoColumns):
+            from sunder.history.columns import OK  # noqa: PLC0415  loads numpy
+
+            table = history.columns
+            code = table.nodes.index(node) if node in table.nodes else -1
+            fits = (table.node == code) & (table.kind == OK) & (table.parent < 0)
+            return [history.operation(int(((table.answered_ns - table.asked_ns) * fits).argmax()))]
+    own = [op for op in history.client if op.node == node and op.type == "ok" and op.parent is None]
+    return [max(own, key=_took_ns)] if own else []
+
+
+def _took_ns(op: Operation) -> int:
+    return op.end_ns - op.invoke.time
+
+
+# Growth
+
+
+def _list_growth(history: History, samples: Samples) -> Iterator[Growth]:
+    """Yields what grew while the clients sent their load."""
+    times = {str(e.value): e.time for e in history.harness_events if e.f == "phase"}
+    start_ns, end_ns = times.get("safety", 0), times.get("heal", history.last_ns)
+    if end_ns - start_ns < GROWTH_NS_MIN:
+        return
+    series = {(name, node): list_points(own, name) for name in SAMPLED for node, own in samples.items()}
+    timeline = history.timeline
+    for node in filter(None, timeline.nodes):
+        medians = ((at, timeline.tally([node], [at]).latency_ns(0.5)) for at in timeline.bins)
+        series["latency", node] = [Point(at * timeline.width_ns, ns) for at, ns in medians if ns is not None]
+    for (name, node), points in series.items():
+        steady = [p for p in points if start_ns <= p.at_ns <= end_ns]
+        # A restart hides a leak, so look at the longest life of the process first.
+        longest = max(([*life] for _, life in groupby(steady, lambda p: p.exits)), key=len, default=steady)
+        if growth := find_growth(longest, name, node) or find_growth(steady, name, node):
+            yield growth
+
+
+def find_growth(points: Sequence[Point], resource: str, node: str) -> Growth | None:
+    """Returns how a resource has grown. Returns None if it levels off, or if the points are too few to tell."""
+    warm = points[len(points) // 4 :]
+    if len(warm) < PARTS * PART_SAMPLES_MIN or points[-1].at_ns - points[0].at_ns < 0.9 * GROWTH_NS_MIN:
+        return None
+    parts = [warm[len(warm) * i // PARTS : len(warm) * (i + 1) // PARTS] for i in range(PARTS)]
+    floors = [sorted(p.amount for p in part)[len(part) // 10] for part in parts]
+    rise, kind = floors[-1] - floors[0], RESOURCES[resource]
+    early, middle, late = (after - before for before, after in pairwise(floors[::2]))
+    hours = (parts[-1][0].at_ns - parts[0][0].at_ns) / 3.6e12
+    grows = (
+        hours > 0
+        and rise >= max(kind.rise_min, kind.share_min * floors[0])
+        and min(early, middle, late) >= rise / 10
+        and late >= early / 2
+        and all(before - after <= rise / 10 for before, after in pairwise(floors))
+    )
+    return Growth(resource, node, floors[0], floors[-1], round(rise / hours)) if grows else None
+
+
+def _summarize(growth: Sequence[Growth]) -> str:
+    """Describes each resource that grew, on the node where it grew fastest."""
+    found: list[str] = []
+    for name in RESOURCES:
+        if own := sorted((each for each in growth if each.resource == name), key=lambda each: -each.per_hour):
+            found.append(f"{own[0]}, and of {ids(each.node for each in own[1:])}" if own[1:] else str(own[0]))
+    return "; ".join(found)

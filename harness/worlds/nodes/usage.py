@@ -1,0 +1,70 @@
+"""Measures the memory, disk space and open files of a real node, with the shell that is open there anyway.
+
+The work happens in a background process of this shell, so a slow disk delays no fault. It only reads /proc and the data
+directory: it sends the node nothing, and works while the node is paused.
+"""
+
+import asyncio
+import re
+import shlex
+import time
+from contextlib import suppress
+
+from sunder.checkers.health.resources import Usage
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.nodes.node import TREE, RunningNode
+
+MEASURE_S = 20
+FIRST_LOOK_S = 0.05
+
+# Forked processes share pages. Their proportional sizes count each page once, but the kernel walks all pages to compute
+# them. So these are read only if the largest process has less than 95 % of the memory.
+START = r"""
+[ -z "$usage" ] || exec {usage}<&-
+exec {usage}< <( exec 2>/dev/null
+%(tree)s
+declare -A sizes; sum=0 largest=0 files=0
+for each in $tree; do
+  [ -z "${sizes[$each]}" ] && read -rd '' status </proc/$each/status
+  [[ $status =~ RssAnon:[[:space:]]*([0-9]+).*VmSwap:[[:space:]]*([0-9]+) ]] || continue
+  status= size=$(( BASH_REMATCH[1] + BASH_REMATCH[2] )); sizes[$each]=$size
+  (( sum += size, largest = size > largest ? size : largest ))
+  set -- /proc/$each/fd/*; [ "$1" = "/proc/$each/fd/*" ] || (( files += $# ))
+done
+if (( largest * 100 < sum * 95 )); then for each in ${!sizes[@]}; do
+  status=; read -rd '' status </proc/$each/smaps_rollup
+  [[ $status =~ Pss_Anon:[[:space:]]*([0-9]+).*SwapPss:[[:space:]]*([0-9]+) ]] &&
+    (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] - ${sizes[$each]} ))
+done; fi
+(( sum )) && echo memory $sum; (( files )) && echo files $files
+size=$(timeout -s KILL %(seconds)d du -skx %(directory)s); echo "disk ${size%%%%[!0-9]*}" )
+"""
+"""Starts the measurement. It prints `memory KIB`, `files COUNT` and last `disk KIB` to the descriptor `usage`."""
+
+READ = '[ -n "$usage" ] || echo disk; while read -t 0 -u $usage && read -r -u $usage line; do echo "$line"; done 2>&-'
+"""Prints the lines that have arrived, and does not wait for more. In a new shell, prints the last word at once."""
+
+END = '[ -z "$usage" ] || exec {usage}<&-; usage='
+
+
+async def measure(node: RunningNode) -> Usage:
+    """Returns what a node uses. Leaves out what cannot be measured, for example because the node is down."""
+    exits, printed = len(node.exits), ""
+    if not (node.is_launched and node.has_network):
+        return Usage(exits=exits)
+    script = START % {
+        "tree": TREE + "".join(f"tree {pid}; " for pid in node.pids),
+        "seconds": MEASURE_S,
+        "directory": shlex.quote(f"{node.root}{node.program.directory}/"),
+    }
+    deadline, pause_s = time.monotonic() + MEASURE_S, FIRST_LOOK_S
+    with suppress(NodeProblem):  # a missing sample must not stop the run
+        await node.remote.run(script)
+        while "disk" not in printed and time.monotonic() < deadline and node.is_launched:
+            await asyncio.sleep(pause_s)
+            printed += (await node.remote.run(READ)).output
+            pause_s = min(2 * pause_s, 1)
+        await node.remote.run(END)
+    found = {name: int(number) for name, number in re.findall(r"(?m)^(\w+) (\d{1,15})$", printed)}
+    memory, disk = (found[name] * 1024 if name in found else None for name in ("memory", "disk"))
+    return Usage(memory, disk, found.get("files"), exits)

@@ -1,0 +1,195 @@
+"""Memory, disk space, open files and latency of nodes: how they are measured, what counts as growth, and limits.
+
+tests/fooling has a database in containers that leaks, and one that does not.
+"""
+
+import asyncio
+import math
+import os
+import random
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from commands import printed
+from local_shell import LocalShell
+
+import sunder
+from sunder.checkers.health.resources import Point, Usage, find_broken_limits, find_growth
+from sunder.harness.judging.verdicts import judge
+from sunder.harness.worlds.nodes import usage
+from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
+from sunder.harness.worlds.nodes.program import Program
+from sunder.history.history import History
+from sunder.history.op import NEMESIS, PROBE, Header, Op
+
+MB, MINUTE_NS = 10**6, 60 * 10**9
+
+LEAKING = """
+import os, sys
+kept = []
+while print(flush=True) or (order := sys.stdin.readline().strip()):
+    if order == "leak":
+        kept += [b"x" * 40_000_000, *(open(os.devnull) for _ in range(50))]
+        with open("data", "wb") as file:
+            file.write(os.urandom(3_000_000))
+            file.flush()
+            os.fsync(file)
+    elif order == "fork" and not os.fork():
+        sys.stdin.read()
+        os._exit(0)
+"""
+
+
+def test_a_leaking_process_is_measured_also_while_it_is_paused_and_shared_pages_count_once(tmp_path: Path):
+    program = Program(port=0, ready=connection_problem, directory=str(tmp_path))
+    node = RunningNode("n1", "127.0.0.1", LocalShell(), program)
+
+    async def scene() -> list[Usage]:
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-Sc", LEAKING, stdin=pipe, stdout=pipe, cwd=tmp_path
+        )
+        assert process.stdin
+        assert process.stdout
+        node.pid, node._has_ended = process.pid, False
+        await process.stdout.readline()
+        found = []
+        try:
+            for order in (b"nothing\n", b"nothing\n", b"leak\n", b"fork\n"):
+                process.stdin.write(order)
+                await process.stdout.readline()
+                os.kill(process.pid, signal.SIGSTOP)
+                found.append(await usage.measure(node))
+                os.kill(process.pid, signal.SIGCONT)
+        finally:
+            process.stdin.close()
+            await process.wait()
+        found.append(await usage.measure(node))
+        node.remote.close()
+        return found
+
+    first, same, leaked, forked, dead = asyncio.run(scene())
+    assert (same.files, same.disk) == (first.files, first.disk)
+    assert abs(same.memory - first.memory) < MB
+    assert 39 * MB < leaked.memory - first.memory < 45 * MB
+    assert (leaked.files - first.files, round((leaked.disk - first.disk) / MB)) == (50, 3)
+    assert leaked.memory - MB < forked.memory < leaked.memory + 10 * MB
+    assert forked.files == 2 * leaked.files
+    assert dead == Usage(disk=leaked.disk)
+
+
+Shape = Callable[[float], float]
+"""The megabytes at each minute of an hour."""
+
+STEADY: dict[str, Shape] = {
+    "flat": lambda t: 200,
+    "warm-up": lambda t: 500 * (1 - math.exp(-t / 12)),
+    "a cache that fills": lambda t: min(100 + 10 * t, 480),
+    "logarithmic": lambda t: 100 * math.log(1 + t),
+    "one step": lambda t: 200 + 300 * (t > 40),
+    "a step at the end": lambda t: 200 + 300 * (t > 55),
+    "less than 5 %": lambda t: 2_000 + t,
+    **{
+        f"saw-teeth of {p} minutes": lambda t, p=p: 200 + 300 * (t % p) / p
+        for p in (0.7, 3, 6.2, 6.7, 8, 13, 21, 35, 50)
+    },
+}
+GROWING: dict[str, Shape] = {
+    "linear": lambda t: 200 + 2 * t,
+    "under saw-teeth": lambda t: 200 + 2 * t + 300 * (t % 1.3) / 1.3,
+    "after a warm-up": lambda t: 500 * (1 - math.exp(-t / 3)) + 2 * t,
+    "in steps": lambda t: 200 + 16 * (t // 8),
+}
+
+
+def points(shape: Shape, minutes: float = 60, seed: int = 0) -> list[Point]:
+    noise = random.Random(seed)
+    times = (minutes * i / 720 for i in range(720))
+    return [Point(int(t * MINUTE_NS), int((shape(t) + noise.gauss(0, 2)) * MB)) for t in times]
+
+
+@pytest.mark.parametrize("name", STEADY)
+def test_what_levels_off_is_no_growth(name: str):
+    assert not any(find_growth(points(STEADY[name], seed=seed), "memory", "n1") for seed in range(10))
+
+
+@pytest.mark.parametrize("name", GROWING)
+def test_growth_is_found_with_its_rate(name: str):
+    for seed in range(10):
+        growth = find_growth(points(GROWING[name], seed=seed), "memory", "n1")
+        assert growth is not None
+        assert 90 * MB < growth.per_hour < 150 * MB
+
+
+def test_a_short_run_shows_no_growth():
+    assert find_growth(points(lambda t: 200 + 100 * t, minutes=4), "memory", "n1") is None
+
+
+def soak(use: Callable[[float, str], dict], took_ms: Shape = lambda t: 2, **limits: float) -> History:
+    """Returns an hour of two nodes. `use` returns the sample of a node at a minute."""
+    events = [Op(NEMESIS, "info", "phase", value="safety")]
+    for i in range(240):
+        t, at = i / 4, i * MINUTE_NS // 4
+        for node in ("n1", "n2"):
+            events += [Op(PROBE, "invoke", "resources", node=node, time=at)]
+            events += [Op(PROBE, "ok", "resources", value=use(t, node), node=node, time=at)]
+            took_ns = int((took_ms(t) if node == "n2" else 2) * 1e6)
+            events += [Op(0, "invoke", "get", "x", node=node, time=at)]
+            events += [Op(0, "ok", "get", "x", [], node=node, time=at + took_ns)]
+    guarantees = {"resources": limits} if limits else {}
+    return History(Header(world="docker", system="db", nodes=("n1", "n2"), guarantees=guarantees), events)
+
+
+def leak_with_a_restart(t: float, node: str) -> dict:
+    return {"memory": 50 * MB, "files": int(20 + (node == "n1") * 5 * (t % 40)), "exits": int(t // 40)}
+
+
+def test_growth_is_reported_in_spite_of_a_restart_and_breaks_no_obligation():
+    decision = judge(soak(leak_with_a_restart, took_ms=lambda t: 2 + t / 2))
+    [found] = [each for each in decision.checks if each.checker == "resources"]
+    assert (found.valid, found.judged) == ("valid", False)
+    assert [(each["resource"], each["node"]) for each in found.evidence["growth"]] == [
+        ("files", "n1"),
+        ("latency", "n2"),
+    ]
+    assert found.evidence["summary"].startswith("still growing at the end: open files of n1 by 299 an hour")
+
+
+def test_a_limit_is_broken_by_the_same_sample_during_the_run_and_afterwards():
+    history = soak(leak_with_a_restart, files_max=100, memory_bytes_max=60 * MB)
+    decision = judge(history)
+    assert decision.message == (
+        "invalid: resources: Limit exceeded: n1 used 101 open files at 975.0 s; the limit is 100"
+    )
+    assert {each.name: each.status for each in decision.obligations if each.checker == "resources"} == {
+        "limit:memory": "met",
+        "limit:files": "broken",
+    }
+    early = next(each for op in history.operations for each in find_broken_limits(history.header, op))
+    [[late]] = [each.anomalies for each in decision.checks if each.fails]
+    assert (early.message, early.witness) == (late.message, late.witness)
+
+
+@pytest.mark.parametrize(("slow_minutes", "status"), [(0.25, "met"), (1, "broken")])
+def test_the_limit_for_latency_concerns_the_99th_percentile_of_each_node(slow_minutes: float, status: str):
+    history = soak(lambda *_: {}, lambda t: 300 if t < slow_minutes else 2, latency_seconds_max=0.2)
+    assert next(each.status for each in judge(history).obligations if each.name == "limit:latency") == status
+
+
+def test_limits_decide_a_simulated_run_and_its_saved_history(alone: Path):
+    words = ["run", "--time", "2s", "--seed", "3", "--nemesis", "none", "--disk-max", "1MB", "--latency-max"]
+    assert "all checks passed" in printed([*words, "1s", "--rate", "400"]).out
+    out = printed([*words, "1ms", "--rate", "400"], 1).out
+    assert "resources: Limit exceeded: the slowest 1 % of the operations through n" in " ".join(out.split())
+    checked = sunder.check(alone / "runs/latest")
+    limits = {each.name: each.status for each in checked.obligations if each.checker == "resources"}
+    assert limits == {"limit:disk": "met", "limit:latency": "broken"}
+
+
+def test_the_simulator_samples_nothing_without_a_limit_and_refuses_one_that_it_cannot_measure(alone: Path):
+    assert not sunder.run(time="6s", rate=10, nemesis="none").history.select_observations("resources")
+    with pytest.raises(sunder.UsageError, match="the memory of a node in the simulator cannot be measured"):
+        sunder.run(memory_max="1GB")
