@@ -181,6 +181,29 @@ class History:
         """Time of the last event, or 0 if the history is empty."""
         return self.events[-1].time if self.events else 0
 
+    def event(self, index: int) -> Op:
+        """Returns the event with this index. If an excerpt lacks it, returns the last one before it."""
+        return self.events[index]
+
+    def between(self, first: int, end: int) -> Iterable[Op]:
+        """Returns the events from the index `first` up to, but without, the index `end`."""
+        return map(self.events.__getitem__, range(first, end))
+
+    def with_events(self, events: Iterable[Op], header: Header | None = None) -> History:
+        """Returns a history with changed copies of these events. Only the last ones may be missing."""
+        return History(header or self.header, events)
+
+    def weigh(self, op: Operation) -> int:
+        """Returns for how many operations this one stands. In an excerpt, this may be any number."""
+        return 1
+
+    def may_precede_gap(self, op: Operation, kind: str) -> bool:
+        """Whether the next success of this kind in the history is the next one of the run. "" stands for all kinds.
+
+        An excerpt may have left out those in between.
+        """
+        return True
+
     def select(self, *f: str, where: Callable[[Operation], bool] | None = None) -> Iterator[Operation]:
         """Yields the client operations whose name is one of `f`, and for which `where` returns true."""
         for o in self.client:

@@ -113,11 +113,11 @@ class JournalStream:
         self._cursor.close()
 
 
-def is_in_windows(path: Path) -> bool:
-    """Whether a file is the journal of a run in windows."""
+def find_windowed_header(path: Path) -> Header | None:
+    """Returns the header if a file is the journal of a run in windows, and otherwise None."""
     try:
         stream = JournalStream(path)
     except Malformed:
-        return False
+        return None
     stream.close()
-    return stream.header.windows is True
+    return stream.header if stream.header.windows else None

@@ -159,7 +159,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             config=header.config,
             ops=tuple(ops),
             faults=tuple(faults),
-            end=history.events[healed].time if healed != NEVER else 0,
+            end=history.event(healed).time if healed != NEVER else 0,
         )
 
 

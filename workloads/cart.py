@@ -59,6 +59,7 @@ class _Invoker(StoreInvoker):
     checkers=("cart", "lost_writes", "siblings", "convergence", "availability", "logs"),
     values={"add": int, "remove": int, "read": None},
     final_f="read",
+    window_operations_max=2_000,
     named=carts,
     invoker_type=_Invoker,
 )

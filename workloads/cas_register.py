@@ -10,6 +10,7 @@ from sunder.workloads.workload import Options
     checkers=("linearizability", "availability", "logs"),
     values={"get": None, "put": int, "cas": tuple[int, int]},
     final_f="get",
+    window_operations_max=20_000,
     reads=frozenset({"get"}),
 )
 def cas_register(ctx: Context, i: int, options: Options) -> Ask:

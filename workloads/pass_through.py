@@ -100,6 +100,8 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the value of the final read of a key."""
     reads: frozenset[str] = frozenset()
     """Operations that change nothing. If they get no answer, they count as failed."""
+    window_operations_max: int = 0
+    """If clients can move to new keys at any time, the most operations for one window (workloads/windows.py). Otherwise 0."""
     invoker_type: Callable[[Any, Any, Options], Invoker]
     """The class of the invokers."""
 
@@ -139,6 +141,7 @@ class Fields(TypedDict, total=False):
     named: Keys
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]
+    window_operations_max: int
     invoker_type: Callable[[Any, Any, Options], Invoker]
 
 

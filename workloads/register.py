@@ -46,6 +46,7 @@ def key_of(ctx: Context, i: int, options: Options) -> str:
     ),
     values={"put": int, "delete": int, "get": None},
     final_f="get",
+    window_operations_max=20_000,
 )
 def register(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys; clients get, put and delete with the context from the last response they received. Finds lost

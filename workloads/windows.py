@@ -9,10 +9,20 @@ from typing import Any, cast
 import msgspec
 
 from sunder.history.generator import Ask, Context, Generator, Step
-from sunder.history.op import Op
+from sunder.history.op import Op, Process
 
 MARK = "-w"
 DIGITS_MAX = 12
+
+AUDITOR = "auditor-"
+"""The first word in the names of the processes that read the keys of ended windows."""
+
+AUDITED = "audited"
+"""The observation that follows their reads. Its value is a window. This one and all earlier ones can now be judged."""
+
+
+def is_auditor(process: Process) -> bool:
+    return isinstance(process, str) and process.startswith(AUDITOR)
 
 
 def in_window(ask: Ask, window: int) -> Ask:

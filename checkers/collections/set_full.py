@@ -210,7 +210,7 @@ def _count_stale(history: History, reads: Reads, seen: Presence, known: int, cou
     late = [start - 1 for start, _ in seen.runs if start > 0 and reads.reads[start - 1].index > known]
     if late:
         counts.stale += 1
-        late_ns = reads.reads[late[-1]].invoke.time - history.events[known].time
+        late_ns = reads.reads[late[-1]].invoke.time - history.event(known).time
         counts.stale_ms_max = max(counts.stale_ms_max, round(late_ns / 1e6, 3))
 
 

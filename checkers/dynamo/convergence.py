@@ -450,7 +450,7 @@ def _healed_ns(history: History, before: int) -> int:
     times = [o.complete.time for o in history.nemesis if o.complete and o.complete.index < before]
     heal = history.phases.get("heal")
     if heal is not None:
-        times.append(history.events[heal].time)
+        times.append(history.event(heal).time)
     return max(times, default=0)
 
 

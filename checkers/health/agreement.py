@@ -82,7 +82,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
     begin = history.phases.get("recovery")
     if begin is None:
         return None
-    healed_ns = history.events[begin].time
+    healed_ns = history.event(begin).time
     if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
         looks = [Look(op.invoke.time, each.differing, _keys_text(each), (op,)) for op, each in read]
         agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns

@@ -8,7 +8,8 @@ import re
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from itertools import pairwise
+from itertools import accumulate, pairwise
+from operator import attrgetter
 from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
@@ -74,23 +75,24 @@ class Availability:
         phases, nodes, under_faults, after_heal = (defaultdict[str, Counter[str]](Counter) for _ in range(4))
         final: defaultdict[Any, list[Operation]] = defaultdict(list)
         worked: Operation | None = None
-        served: defaultdict[str, list[int]] = defaultdict(list)
-        """The times at which operations of each kind succeeded before the heal."""
+        served: defaultdict[str, list[Operation]] = defaultdict(list)
+        """The operations of each kind that succeeded before the heal."""
         for op in history.client:
             if op.parent is not None:
                 continue
-            phases[names[bisect_right(starts, op.index)]][op.type] += 1
-            nodes[op.node or "any"][op.type] += 1
+            count = history.weigh(op)
+            phases[names[bisect_right(starts, op.index)]][op.type] += count
+            nodes[op.node or "any"][op.type] += count
             if worked is None and op.type == "ok":
                 worked = op
             if op.type == "ok" and op.complete is not None and op.end < heal:
-                served[op.f].append(op.complete.time)
+                served[op.f].append(op)
             if op.index > heal:
-                after_heal[op.f][op.type] += 1
+                after_heal[op.f][op.type] += count
             elif at := bisect_left(begins, op.index):
                 end = windows[at - 1][1]  # the end of the last fault window that began before the operation
                 if op.index < end and (op.type != "ok" or op.end < end):
-                    under_faults[op.f][op.type] += 1
+                    under_faults[op.f][op.type] += count
             if op.invoke.meta.get("final"):
                 final[op.key].append(op)
         unread = [tries for tries in final.values() if all(op.type != "ok" for op in tries)]
@@ -98,7 +100,7 @@ class Availability:
         unavailable = [tries for tries in unread if tries[-1].complete is not None]
         by_phase, during, after = map(_shares, (phases, under_faults, after_heal))
         for f, seen in during.items():
-            seen["idle_share"] = round(_idle_share(history, windows, sorted(served[f])), 4)
+            seen["idle_share"] = round(_idle_share(history, windows, served[f]), 4)
         # The nodes that did not serve clients again after the last fault, with the reasons.
         absent = {
             node: reason
@@ -161,7 +163,10 @@ def _name_refusing_nodes(history: History) -> list[str]:
     """Names the nodes through which one kind of operation never succeeded, such as `put` through read-only replicas."""
     if history.header.simulated:
         return []
-    asked = Counter((op.f, op.node) for op in history.client if op.parent is None and op.node)
+    asked = Counter[tuple[str, str]]()
+    for op in history.client:
+        if op.parent is None and op.node:
+            asked[op.f, op.node] += history.weigh(op)
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
     nodes: dict[str, list[str]] = {}
     for (f, node), count in sorted(asked.items()):
@@ -205,7 +210,7 @@ def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:
     }
 
 
-def _unread(history: History, served: Mapping[str, list[int]]) -> str:
+def _unread(history: History, served: Mapping[str, list[Operation]]) -> str:
     """Says that clients only overwrote their keys. The final reads then show nothing but the last writes."""
     guarantees = history.header.guarantees
     is_overwritten = guarantees.get("linearizability") and not guarantees.get("lost_writes")
@@ -263,6 +268,7 @@ def _shares(counts: dict[str, Counter[str]]) -> Shares:
     return {
         name: {**{kind: seen[kind] for kind in KINDS}, "ok_share": round(seen["ok"] / seen.total(), 4)}
         for name, seen in counts.items()
+        if seen.total()
     }
 
 
@@ -293,29 +299,34 @@ def _too_little(phases: Shares, under_faults: Shares, after_heal: Shares, *, fau
     )
 
 
-def _idle_share(history: History, windows: list[tuple[int, int]], served: list[int]) -> float:
+def _idle_share(history: History, windows: list[tuple[int, int]], served: list[Operation]) -> float:
     """Returns how much of the time with active faults was idle (see IDLE_GAP), as a share from 0 to 1.
 
-    `served` has the times of all successes, sorted. Returns 0 if too few operations succeeded while no fault was
+    `served` has all successes. Returns 0 if too few operations succeeded while no fault was
     active, because there is then nothing to compare with.
     """
     if not (windows and served):
         return 0.0
-    events = history.events
-    spans = [(events[begin].time, events[min(end, len(events) - 1)].time) for begin, end in windows]
-    inside = [served[bisect_left(served, begin) : bisect_left(served, end)] for begin, end in spans]
+    served = sorted(served, key=attrgetter("end_ns"))
+    times, counts = [op.end_ns for op in served], [0, *accumulate(map(history.weigh, served))]
+    spans = [
+        (history.event(begin).time, history.event(min(end, len(history) - 1)).time) for begin, end in windows
+    ]
+    inside = [(bisect_left(times, begin), bisect_left(times, end)) for begin, end in spans]
     faulty_ns = sum(end - begin for begin, end in spans)
-    calm = len(served) - sum(map(len, inside))
+    calm = counts[-1] - sum(counts[last] - counts[first] for first, last in inside)
     if calm < ASKED_MIN or not faulty_ns:
         return 0.0
-    calm_ns = max(served[-1], spans[-1][1]) - min(served[0], spans[0][0]) - faulty_ns
+    calm_ns = max(times[-1], spans[-1][1]) - min(times[0], spans[0][0]) - faulty_ns
     gap_ns = max(IDLE_NS_MIN, IDLE_GAP * calm_ns / calm)
+    kind = "" if served[0].f == "txn" else served[0].f
     gaps = (
         later - earlier
-        for (begin, end), times in zip(spans, inside, strict=True)
-        for earlier, later in pairwise((begin, *times, end))
+        for (begin, end), (first, last) in zip(spans, inside, strict=True)
+        for at, (earlier, later) in enumerate(pairwise((begin, *times[first:last], end)), first - 1)
+        if later - earlier >= gap_ns and (at < 0 or history.may_precede_gap(served[at], kind))
     )
-    return sum(gap for gap in gaps if gap >= gap_ns) / faulty_ns
+    return sum(gaps) / faulty_ns
 
 
 def _total(seen: dict[str, Any]) -> int:

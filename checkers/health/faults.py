@@ -255,10 +255,7 @@ def _without_clients(history: History, position: int) -> str:
     if fault.f != "cut-off-clients" or history.header.simulated:
         return ""
     end = _successor(history, position)
-    during = (
-        history.events[index]
-        for index in range(fault.index, end.end if end and end.type == "ok" else len(history))
-    )
+    during = history.between(fault.index, end.end if end and end.type == "ok" else len(history))
     is_used = any(isinstance(event.process, int) and event.node in _nodes(fault) for event in during)
     return "" if is_used else f"no client used {', '.join(_nodes(fault))} during this time"
 
@@ -273,7 +270,7 @@ def explain_lateness(history: History, fault: Operation) -> str:
     ):  # that checker knows which faults met a test template's commands
         return ""
     begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
-    later = (history.events[index] for index in range(begun[0], end))
+    later = history.between(begun[0], end)
     if begun[1] < float(planned) * 1e9 or any(isinstance(event.process, int) for event in later):
         return ""
     return "it struck only after the clients had stopped: make the run longer, or the machine less busy"
@@ -328,7 +325,9 @@ def find_strike(history: History, fault: Operation) -> tuple[int, int] | None:
     if not isinstance(injected_ns, int) or not fault.invoke.time <= injected_ns <= fault.complete.time:
         return fault.complete.index, fault.complete.time
     first, last = fault.index + 1, fault.complete.index
-    return bisect_left(history.events, injected_ns, first, last, key=lambda event: event.time), injected_ns
+    return bisect_left(
+        range(last), injected_ns, first, key=lambda index: history.event(index).time
+    ), injected_ns
 
 
 def _why_no_effect(

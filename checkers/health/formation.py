@@ -9,6 +9,7 @@ a node may accept connections but serve nothing after a fault.
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any
 
 import msgspec
@@ -202,7 +203,9 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
     counted = set[Any]()
     first: dict[str | None, Any] = {}
     """The first balances that each node returned. All nodes begin with the same ones, even if they share nothing."""
-    for op in history.client:
+    # In a sample of operations, a value may seem to come from the node that only read it first.
+    end = history.complete_ranges[0][1] + 1 if history.complete_ranges else len(history)
+    for op in takewhile(lambda op: op.index < end, history.client):
         if op.f == "balances" and op.type == "ok" and first.setdefault(op.node, op.value) == op.value:
             continue
         for value, is_read in _values(op) if op.node else ():

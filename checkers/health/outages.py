@@ -117,7 +117,7 @@ class Outages:
         complete = list(_outages(history, operations, shortest_ns))
         longest = _longest(faults, complete, shortest_ns)
         for only, asked in _kinds(operations).items():
-            kind_ns = max(shortest_ns, KIND_GAP * _mean_gap_ns(asked))
+            kind_ns = max(shortest_ns, KIND_GAP * _mean_gap_ns(history, asked))
             # A kind that fails even without faults may also fail between two outages by chance.
             excused = max if _is_reliable(asked, faults) else sum
             partial = [
@@ -132,7 +132,9 @@ class Outages:
                 for both in zip(longest, _longest(faults, partial, kind_ns), strict=True)
             ]
         hindered = list(_hindered_clients(history))
-        p99_ms_before, *p99_ms = _slowest_ms(operations, [fault.at_ns for fault in faults])
+        p99_ms_before, *p99_ms = _slowest_ms(
+            () if history.is_excerpt else operations, [fault.at_ns for fault in faults]
+        )
         costs: list[Cost] = []
         families: dict[str, float] = {}
         for fault, outage, slowest_ms in zip(faults, longest, p99_ms, strict=True):
@@ -202,11 +204,11 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     """Groups operations by their kind. Returns nothing if there is only one."""
     found: defaultdict[str, list[Operation]] = defaultdict(list)
     for op in operations:
-        found[_kind(op) if op.f == "txn" else op.f].append(op)
+        found[kind_of(op) if op.f == "txn" else op.f].append(op)
     return found if len(found) > 1 else {}
 
 
-def _kind(op: Operation) -> str:
+def kind_of(op: Operation) -> str:
     """Returns the kind of a transaction. There are several, because a database may refuse only some of them."""
     asked: Any = op.invoke.value
     if type(asked) is not list:
@@ -241,11 +243,16 @@ def _explain_unmeasured_outage(
     )
 
 
-def _mean_gap_ns(operations: Sequence[Operation]) -> int:
+def _mean_gap_ns(history: History, operations: Sequence[Operation]) -> int:
     """Returns the average time between two successes. Leaves out the longest one, which may be the outage."""
     times = sorted([op.end_ns for op in operations if op.type == "ok"])
     gaps = [later - earlier for earlier, later in pairwise(times)]
-    return (sum(gaps) - max(gaps)) // (len(gaps) - 1) if len(gaps) > 1 else sum(gaps)
+    count = (
+        sum(history.weigh(op) for op in operations if op.type == "ok") - 1
+        if history.is_excerpt
+        else len(gaps)
+    )
+    return (sum(gaps) - max(gaps)) // (count - 1) if min(count, len(gaps)) > 1 else sum(gaps)
 
 
 def _is_reliable(operations: Sequence[Operation], faults: Sequence[Fault]) -> bool:
@@ -266,7 +273,7 @@ def _outages(
     gaps: list[tuple[int, int, Operation, Operation | None]] = [
         (before.end_ns, after.end_ns, before, after)
         for before, after in pairwise(served)
-        if after.end_ns - before.end_ns >= shortest_ns
+        if after.end_ns - before.end_ns >= shortest_ns and history.may_precede_gap(before, only)
     ]
     if last_ns - served[-1].end_ns >= shortest_ns:
         gaps.append((served[-1].end_ns, last_ns, served[-1], None))

@@ -63,7 +63,7 @@ def _impossible(history: History) -> Iterator[Anomaly]:
 
 def _as_transactions(history: History, level: str) -> History:
     """Returns a copy of the history in which each operation on a register is a transaction. Events keep their indexes."""
-    events = list(history.events)
+    events = {event.index: event for event in history.events}
     session = history.once(sessions_of)
     last = {session(op): op.index for op in history.client}
     for op, asked, answer in _steps(history):
@@ -76,7 +76,9 @@ def _as_transactions(history: History, level: str) -> History:
                 event, process=process, f=transaction.F, key=None, value=steps
             )
     guarantees = {Transactions.name: {"level": level, "timed": False, "durable": False}}
-    return History(msgspec.structs.replace(history.header, guarantees=guarantees), events)
+    return history.with_events(
+        events.values(), msgspec.structs.replace(history.header, guarantees=guarantees)
+    )
 
 
 def _steps(history: History) -> Iterator[tuple[Operation, Steps, Steps]]:

@@ -71,7 +71,7 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge) -> Verd
     low, high = 0, _visible_at(history, first)
     while low < high < len(history):
         middle = (low + high) // 2
-        earlier = judge(History(history.header, history.events[: middle + 1])).anomalies
+        earlier = judge(history.with_events(history.between(0, middle + 1))).anomalies
         if earlier:
             first, high = min(earlier, key=lambda each: _visible_at(history, each)), middle
         else:
@@ -143,11 +143,11 @@ def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | Non
         return None
     suspects: list[str] = []
     for node in sorted(answering):
-        events = [*history.events]
+        events = {event.index: event for event in history.events}
         for op in history.client:
             if op.node == node and _informs(op):
                 events[op.end] = replace(events[op.end], type="info", value=op.invoke.value, meta={})
-        if judge(History(history.header, events)).valid is Valid.VALID:
+        if judge(history.with_events(events.values())).valid is Valid.VALID:
             suspects.append(node)
     return suspects[0] if len(suspects) == 1 else None
 

@@ -292,7 +292,7 @@ def _configurations(
     """Yields the settings for each combination of values in `axes`. Puts systems without a driver into `missing`."""
     for choice in itertools.product(*axes):
         chosen = _merge_settings([defaults, *choice], source)
-        for key in ("seed", "runs", "leave_running"):
+        for key in ("seed", "runs", "leave_running", "fail_fast"):
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         try:

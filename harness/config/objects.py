@@ -64,6 +64,8 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         workload=WORKLOADS[settings.workload],
         faults=tuple(CUSTOM_FAULTS.get(name) or FAMILY[name] for name in settings.nemesis if name != ALL),
         watchful=settings.pace == "watchful",
+        windows=None if settings.windows is None else settings.windows == "on",
+        fail_fast=bool(settings.fail_fast),
         script=None if settings.faults is None else FaultScript(settings.faults),
         checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
         waive=settings.waive or (),
@@ -99,6 +101,8 @@ def make_settings(test: Test) -> Settings:
         seed=test.seed,
         reseed=tuple(test.reseed) or None,
         pace="watchful" if test.watchful else None,
+        windows=None if test.windows is None else "on" if test.windows else "off",
+        fail_fast=test.fail_fast or None,
         **of_world,
         **{name: getattr(test, name) for name in NUMBERS},
     )

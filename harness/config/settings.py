@@ -197,6 +197,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = None
 
+    windows: Annotated[
+        Literal["on", "off"] | None,
+        Help("retire keys every few seconds, and judge them during the run; long runs do this by default"),
+    ] = None
+    fail_fast: Annotated[
+        bool | None, Help("stop at the first anomaly; docker: keep the nodes as they are then", by_file=True)
+    ] = None
+
     withheld: tuple[tuple[str, str], ...] = ()
     """Settings that a file contained, although only the user may choose them (`configuration.read_saved_settings`). They have no effect.
     Each has its key and its value as text.

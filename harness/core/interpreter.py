@@ -98,6 +98,7 @@ class Interpreter:
         assert concurrency > 0, f"at least one client is needed, not {concurrency}"
         self.nemesis_grace_ns = max(self.grace_ns, self.nemesis_grace_ns)
         self.errors: list[str] = []
+        self.is_stopped = False
         self._workers = {
             thread: _Worker(thread, self._unused_process(thread)) for thread in range(concurrency)
         }
@@ -135,6 +136,11 @@ class Interpreter:
                 self._close_client(worker)
         await self._unwind()
         return self.errors
+
+    def stop(self) -> None:
+        """Asks the generator for no further operations. Those that are running may complete."""
+        self.is_stopped = True
+        self._wake.set()
 
     async def _loop(self) -> None:
         waiting_since = -1
@@ -179,7 +185,7 @@ class Interpreter:
         self._progressed = self._sleeps_through = False
         while True:
             context = self._context(now)
-            step = self.generator.op(context)
+            step = None if self.is_stopped else self.generator.op(context)
             if step is None:
                 return None
             ask, self.generator = step

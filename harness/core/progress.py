@@ -13,3 +13,5 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     fail: int = 0
     info: int = 0
     faults: tuple[str, ...] = ()
+    anomaly: str = ""
+    """In a run in windows, the first anomaly so far."""

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -23,6 +23,7 @@ from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
+from sunder.harness.core.windows import Windows
 from sunder.harness.core.world import RunningWorld, Support
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
@@ -35,6 +36,9 @@ from sunder.workloads import API
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload
+
+if TYPE_CHECKING:
+    from sunder.harness.judging.follower import Follower
 
 
 @dataclass(frozen=True)
@@ -54,6 +58,8 @@ class Session:
     nemesis: Nemesis
     metrics: samples.Writer | None
     progress: Callable[[Progress], None] | None
+    windows: Windows | None = None
+    """None unless the run is judged in windows."""
     errors: list[str] = field(default_factory=list[str])
     """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     processes: list[Processes] = field(default_factory=list[Processes])
@@ -140,7 +146,7 @@ class Session:
             "run_id": summary.run_id,
         }
         return Recorded(
-            journal=self.journal.bytes(),
+            journal=b"" if self.windows else self.journal.bytes(),
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             situations=dict(summary.situations),
@@ -168,8 +174,12 @@ def open_session(
     folder: Path | None = None,
     progress: Callable[[Progress], None] | None = None,
     seeds: Seeds | None = None,
+    follower: Follower | None = None,
 ) -> Session:
-    """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults."""
+    """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults.
+
+    With a follower, the run has windows.
+    """
     test, world = cluster.test, cluster.world
     draw, planned = Draws(test.seed), plan_faults(test)
     families = required_families(test, planned)
@@ -178,8 +188,15 @@ def open_session(
         implied = [family for family in test.needed_families if family not in test.families]
         _require_support(cluster, supports | {family: world.support(family) for family in implied})
     header = _make_header(test, world.nodes, supports)
+    if follower is not None:
+        header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
+    windows = None
+    if follower is not None:
+        windows = Windows(test, follower, world.now_ns)
+        journal.listener = windows.note
+        follower.begin()
     world.report_to(recorder)
     inspector = cluster.database.inspector(cluster, recorder)
     return Session(
@@ -194,6 +211,7 @@ def open_session(
         nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
+        windows=windows,
     )
 
 

@@ -101,6 +101,10 @@ class Test:
     """The maximum number of open files and sockets of a node."""
     latency_max_seconds: float | None = None
     """The maximum for the 99th percentile of the latency of a node's successful operations."""
+    windows: bool | None = None
+    """Whether keys retire every few seconds, and are judged during the run in bounded memory. By default, long runs do this."""
+    fail_fast: bool = False
+    """Whether the first anomaly ends the run. Containers then stay as they are, until `sunder reap` removes them."""
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""

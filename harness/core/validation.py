@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import OF_EVERY_SYSTEM
 from sunder.harness.common.errors import refuse_unknown
-from sunder.harness.core import guarantees
+from sunder.harness.core import guarantees, windows
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
@@ -30,6 +30,7 @@ def find_problems(test: Test) -> Iterator[str]:
     yield from test.world.problems(test)
     yield from _of_faults(test)
     yield from _of_limits(test)
+    yield from windows.find_problems(test)
 
 
 def _of_workload(test: Test) -> Iterator[str]:

@@ -198,6 +198,9 @@ class RunningWorld(Protocol):
         """Stops the nodes, collects their logs and cleans up. May be called more than once, even after errors."""
         ...
 
+    def keep(self) -> None:
+        """Asks `stop` to leave the nodes as they are, for the user to examine. A world may be unable to do this."""
+
     def node(self, name: str) -> NodeControl:
         """Returns the control of a node that has started. Raises Unsupported if the nodes are no processes."""
         ...

@@ -30,7 +30,9 @@ from sunder.history.formats.meaning import Reading
 from sunder.history.formats.notations import IGNORE
 from sunder.history.history import History, Malformed
 from sunder.history.limits import printable, short
+from sunder.history.op import Header
 from sunder.history.stored import Stored
+from sunder.history.stream import find_windowed_header
 
 SUNDER = "sunder"
 """The name of sunder's own format."""
@@ -128,10 +130,7 @@ def read_history(
     """
     if not _is_foreign(file, options):
         history = read_journal(file, progress)
-        if history.torn and not (partial or _was_killed(file)):
-            raise UsageError(
-                f"{file} is truncated: {history.torn}; add --partial to judge the complete lines"
-            )
+        _refuse_truncated(file, history, partial=partial)
         return recorded_by_sunder(history, options)
     try:
         found = catalog.load_history(
@@ -164,6 +163,11 @@ def _is_foreign(file: Path, options: FormatOptions) -> bool:
         return False
     head = head_of(file)
     return bool(head) and not catalog.is_ours(head)
+
+
+def _refuse_truncated(file: Path, history: History, *, partial: bool) -> None:
+    if history.torn and not (partial or _was_killed(file)):
+        raise UsageError(f"{file} is truncated: {history.torn}; add --partial to judge the complete lines")
 
 
 def _was_killed(file: Path) -> bool:
@@ -308,6 +312,10 @@ def check_file(
     verdicts.must_be_obligations(waived)
     allowed = allowed or ResourceLimits()
     file = history_file(path)
+    if options.format in ("", SUNDER) and (header := find_windowed_header(file)) is not None:
+        with progress(file) as show:
+            if result := _check_windows(file, header, checkers, options, waived, partial, allowed, show):
+                return result
     with progress(file) as show, allowed.step("read"):
         found = read_history(
             file, options, partial=partial, progress=lambda share: show(f"reading {file}: {share:.0%}")
@@ -327,6 +335,35 @@ def check_file(
             return check_history(found, checkers, around, waived)
         except Malformed as problem:
             raise UsageError(f"{file}: {problem}") from None
+
+
+def _check_windows(
+    file: Path,
+    header: Header,
+    checkers: Sequence[str],
+    options: FormatOptions,
+    waived: Sequence[str],
+    partial: bool,
+    allowed: ResourceLimits,
+    show: Show,
+) -> Result | None:
+    """Judges a run in windows in bounded memory, however long that takes. Returns None if a checker needs the whole history."""
+    from sunder.harness.judging.windows import can_judge_windows, judge_windows
+
+    with allowed.step("read"):
+        found = recorded_by_sunder(History(header, ()), options)
+    header = verdicts.prepare_header(found.history.header, checkers or found.judged_by, waived)
+    if not all(map(can_judge_windows, header.checkers)):
+        return None
+    try:
+        with allowed.unlimited_step("windows"):
+            decision, history = judge_windows(
+                file, header, progress=lambda n: show(f"judging {file}: {n:,} events")
+            )
+    except Malformed as problem:
+        raise UsageError(f"{file}: {problem}") from None
+    _refuse_truncated(file, history, partial=partial)
+    return build_result(decision, history, reading=msgspec.structs.replace(found, history=history))
 
 
 def check_history(

@@ -132,6 +132,16 @@ class ResourceLimits:
             self._within = False
             self.spent[name] = round(time.perf_counter() - begun, 6)
 
+    @contextmanager
+    def unlimited_step(self, name: str) -> Generator[None]:
+        """Measures a step whose time does not count, because it grows only in proportion to the history."""
+        begun = time.monotonic()
+        try:
+            yield
+        finally:
+            self.spent[name] = round(time.monotonic() - begun, 6)
+            self._began += self.spent[name]
+
     def too_little(self, problem: OverBudget | MemoryError) -> str:
         """Returns the reason why judging stopped."""
         if isinstance(problem, OverBudget):
@@ -140,7 +150,7 @@ class ResourceLimits:
         return f"the memory limit of {self.memory_bytes / 1e9:.1f} GB is too low; raise --memory"
 
     def _over(self, _signal: int, _frame: FrameType | None) -> None:
-        if self._within:
+        if self._within and time.monotonic() >= self._began + self.seconds:
             raise OverBudget(f"stopped at the time limit of {self.seconds:g} s; raise --time")
 
     @contextmanager

@@ -28,7 +28,7 @@ Failure = tuple[str, str, Any]
 
 
 class Recorded(msgspec.Struct, frozen=True, kw_only=True):
-    """What a world has recorded in a run. `journal` is the history as bytes."""
+    """What a world has recorded in a run. `journal` is the history as bytes, unless the run had windows."""
 
     journal: bytes = b""
     is_cut: bool = False
@@ -72,7 +72,9 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     """The details of a harness error."""
     history: History = NO_HISTORY
-    """The events that were judged. It is empty if the result was read from a run folder, or came from another process."""
+    """The events that were judged, or an excerpt if the run had windows.
+
+    It is empty if the result was read from a run folder, or came from another process."""
     seed: int = 0
     seconds: float = 0.0
     """How long the run took."""
@@ -116,6 +118,10 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
 
         if self.reading is not None or (self.repeated is None and self.history is NO_HISTORY):
             raise UsageError("this history has no schedule: replay the run that recorded it")
+        if self.history.is_excerpt:
+            raise UsageError(
+                "this run was judged in windows, so its schedule is only in its folder: run it with `runs=`"
+            )
         return self.repeated or Schedule.from_history(self.history)
 
     def __str__(self) -> str:

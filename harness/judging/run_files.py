@@ -13,6 +13,9 @@ REPORT = "report.html"
 FAULTS = "faults.yaml"
 """The file with a copy of the user's fault schedule. The command that repeats the run reads this copy."""
 
+KEPT = "kept"
+"""While this file exists, the containers of a run with --fail-fast are not removed."""
+
 COLLECTED = "collected"
 NODES = "nodes"
 CLIENT = "client"

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from copy import copy
+from typing import NamedTuple
 
 import msgspec
 
@@ -29,6 +30,13 @@ class Failure(msgspec.Struct, frozen=True):
     """Whether the error may have caused anomalies, for example because it ended the run early."""
 
 
+class Judged(NamedTuple):
+    """The verdict on a history, and the events that the report needs."""
+
+    decision: Decision
+    history: History
+
+
 def judge(
     history: History,
     chosen: Sequence[str] | None = None,
@@ -43,15 +51,28 @@ def judge(
     `chosen` are the checkers that the user names, as in `with_checkers`. `waived` are further obligations that the user
     waives. `failure` is an error of sunder, which the history may lack.
     """
-    header = history.header
-    # A history that a user wrote may list no obligations, and a stranger may have removed some from that of a run.
-    if history.phases or not header.obligations:
-        header = with_obligations(header, is_run=bool(history.phases))
-    header = with_waivers(with_checkers(header, chosen or ()), waived)
-    history = with_header(history, header)
-    verdicts = registry.check_all(
-        history, _select_needed_checkers(history), around=around, witnesses=witnesses
+    history = with_header(
+        history, prepare_header(history.header, chosen, waived, is_run=bool(history.phases))
     )
+    verdicts = registry.check_all(
+        history, select_needed_checkers(history), around=around, witnesses=witnesses
+    )
+    return conclude(history, verdicts, failure)
+
+
+def prepare_header(
+    header: Header, chosen: Sequence[str] | None = None, waived: Sequence[str] = (), *, is_run: bool = True
+) -> Header:
+    """Returns the header with the obligations that count. The arguments are those of `judge`."""
+    # A history that a user wrote may list no obligations, and a stranger may have removed some from that of a run.
+    if is_run or not header.obligations:
+        header = with_obligations(header, is_run=is_run)
+    return with_waivers(with_checkers(header, chosen or ()), waived)
+
+
+def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | None = None) -> Decision:
+    """Returns the decision that follows from the verdicts of the checkers, and from the errors of sunder."""
+    header = history.header
     failures = [*filter(None, [failure]), *_failures_in(history)]
     errors = [harness_error(each.text) for each in failures[:1]]
     cause = "sunder failed" if any(each.spoils for each in failures) else ""
@@ -146,7 +167,7 @@ def _select_suitable_checkers(header: Header) -> list[str]:
     ]
 
 
-def _select_needed_checkers(history: History) -> list[str]:
+def select_needed_checkers(history: History) -> list[str]:
     """Returns the checkers to run: those that prove the obligations, and those that only measure."""
     header = history.header
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]

@@ -23,12 +23,15 @@ from sunder.harness.core.test import Test
 from sunder.harness.judging import failure_names, run_files, sources
 from sunder.harness.judging.result import Failure, Result, build_result
 from sunder.harness.judging.verdicts import judge
+from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
+from sunder.harness.reproduce.long_runs import read_stretch
 from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import History, Malformed
 from sunder.history.shape import ClientMeta
+from sunder.history.stream import find_windowed_header
 from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Disruption
@@ -49,6 +52,8 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     """The result of the original run, if it is known."""
     journal: bytes | None = None
     """The history of the original run, if it has one."""
+    stretch: History | None = None
+    """Instead of `journal`, if the original run had windows: the events that the schedule repeats."""
     folder: Path | None = None
     """The run folder that the schedule was read from, if any."""
     environment: dict[str, Any] = {}
@@ -95,13 +100,9 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         If an operation of its witness is part of a larger operation, names the larger one instead.
         """
         found = next((a for v, a in self._anomalies() if (v.checker, a.kind, a.key) == failure), None)
-        if found is None or not self.journal:
+        if found is None or (history := self._read_history()) is None:
             return None
-        whole = {
-            o.index: o.parent
-            for o in journals.read_journal(self.journal).at(found.witness)
-            if o.parent is not None
-        }
+        whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
         witness, context = (
             tuple(whole.get(index, index) for index in part) for part in (found.witness, found.context)
         )
@@ -114,9 +115,12 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         it began in the original run.
         """
         kind = find_world(world)
-        if self.journal is None or kind.simulated or (kind.deterministic and world == self.settings.world):
-            return self.schedule
-        return pacing.order_schedule(self.schedule, journals.read_journal(self.journal))
+        is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
+        history = None if is_exact else self._read_history()
+        return self.schedule if history is None else pacing.order_schedule(self.schedule, history)
+
+    def _read_history(self) -> History | None:
+        return journals.read_journal(self.journal) if self.journal else self.stretch
 
     def _anomalies(self) -> list[tuple[Verdict, Anomaly]]:
         verdicts = self.result.checks if self.result is not None else ()
@@ -220,17 +224,20 @@ def _run(run: run_folder.SavedRun) -> Input:
         configuration.validate(run.settings, elsewhere=True)
     except UsageError as problem:
         raise _with_code(run, problem) from None
-    journal = None if run.result is None else journals.read_text(history)
+    journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
     if file.is_file():
         schedule = schedules.load_schedule(file)
     else:
-        schedule = Schedule() if journal is None else _schedule_in(journals.read_journal(history))
+        schedule = (
+            Schedule() if run.result is None else _schedule_in(stretch or journals.read_journal(history))
+        )
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
         schedule=schedule,
         result=run.result,
         journal=journal,
+        stretch=stretch,
         folder=run.folder,
         environment=run.environment,
     )
@@ -245,22 +252,38 @@ def of_result(result: Result) -> Input:
 
 
 def _history(path: Path) -> Input:
-    history = journals.read_journal(path)
+    if find_windowed_header(path):
+        decision, history = judge_windows(path)
+    else:
+        decision = judge(history := journals.read_journal(path))
     if history.torn:
         raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
-    schedule = _schedule_in(history)
+    result = build_result(decision, history)
+    journal, stretch = _read_original(path, result)
+    schedule = _schedule_in(stretch or history)
     return Input(
         name=str(path),
         settings=settings_of(schedule),
         schedule=schedule,
-        result=build_result(judge(history), history),
-        journal=journals.read_text(path),
+        result=result,
+        journal=journal,
+        stretch=stretch,
+    )
+
+
+def _read_original(path: Path, result: Result) -> tuple[bytes | None, History | None]:
+    """Returns the `journal` and the `stretch` of an `Input`."""
+    return (
+        (None, read_stretch(path, result)) if find_windowed_header(path) else (journals.read_text(path), None)
     )
 
 
 def _schedule_in(history: History) -> Schedule:
     """Returns the schedule of a history from a file. Raises Malformed if no run can have this schedule."""
-    return schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
+    schedule = schedules.load_schedule(msgspec.json.encode(Schedule.from_history(history)))
+    # The keys of windows are not those that the workload names.
+    keys = [op.key for op in schedule.ops if isinstance(op.key, str)] if history.header.windows else []
+    return msgspec.structs.replace(schedule, keys=tuple(dict.fromkeys(keys)))
 
 
 def settings_of(schedule: Schedule) -> Settings:

@@ -3,6 +3,7 @@
 import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.history.journal import read_journal
+from sunder.history.stream import find_windowed_header
 
 Watch = Callable[[], AbstractContextManager[Callable[[Progress], None] | None]]
 """Returns a context manager that is open during one run. It may yield a function that receives the progress."""
@@ -45,8 +47,9 @@ def run_in_folder(
     try:
         with watch() as progress:
             result = runner.run(test, folder=recording.folder, progress=progress)
-    except KeyboardInterrupt:
-        raise Interrupted(_save_interrupted(recording)) from None
+    except KeyboardInterrupt as stop:
+        judged = stop.judged if isinstance(stop, runner.Stopped) else None
+        raise Interrupted(_save_interrupted(recording, judged)) from None
     except Exception as problem:
         if (recording.folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):
             return _save_failure(recording, problem)
@@ -64,7 +67,7 @@ def run_in_folder(
     return result
 
 
-def _save_interrupted(recording: Recording) -> Result | None:
+def _save_interrupted(recording: Recording, judged: verdicts.Judged | None) -> Result | None:
     """Judges and reports the incomplete history of an interrupted run. Returns None if that is impossible."""
     folder = recording.folder
     if not (folder / run_files.HISTORY).is_file():
@@ -74,8 +77,7 @@ def _save_interrupted(recording: Recording) -> Result | None:
         return None
     screen.note("interrupted: judging the history so far")
     try:
-        history = read_journal(folder / run_files.HISTORY)
-        decision = verdicts.judge(history)
+        decision, history = judged or _judge_file(folder / run_files.HISTORY)
     except Exception:
         screen.note(f"the history so far could not be judged; it is in {folder}")
         return None
@@ -91,6 +93,15 @@ def _save_interrupted(recording: Recording) -> Result | None:
     result = replace(result, recorded=Recorded(logs=run_folder.read_logs(folder)))
     recording.report(result)
     return result
+
+
+def _judge_file(path: Path) -> verdicts.Judged:
+    from sunder.harness.judging.windows import judge_windows
+
+    if find_windowed_header(path):
+        return judge_windows(path)
+    history = read_journal(path)
+    return verdicts.Judged(verdicts.judge(history), history)
 
 
 def _save_failure(recording: Recording, problem: Exception) -> Result:

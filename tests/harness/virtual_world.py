@@ -114,6 +114,8 @@ class VirtualWorld:
 
     def report_to(self, recorder: Any) -> None: ...
 
+    def keep(self) -> None: ...
+
     def summary(self) -> Summary:
         return Summary()
 

@@ -14,10 +14,11 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.judging.result import build_result
+from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import write_report
+from sunder.history.stream import find_windowed_header
 
 
 @click.command()
@@ -68,8 +69,12 @@ def _write(path: Path, output: Path | None, options: FormatOptions, allowed: Res
             f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, "
             "--nil-reads, --operations and --isolation"
         )
-    with allowed.history(), allowed.step("report"):
-        return _of_run(path, output)
+    run_folder.refuse_links(folder := run_folder.find_run(path))
+    with allowed.history():
+        is_long = find_windowed_header(run_files.find_history(folder)) is not None
+        judged = check_file(folder, allowed=allowed, progress=progress_on) if is_long else None
+        with allowed.step("report"):
+            return _of_run(path, output, judged)
 
 
 def _is_bare_history(path: Path) -> bool:
@@ -79,12 +84,14 @@ def _is_bare_history(path: Path) -> bool:
     return path.is_file() and not (path.parent / run_files.SETTINGS).is_file()
 
 
-def _of_run(path: Path, output: Path | None) -> Path:
-    run_folder.refuse_links(run_folder.find_run(path))
+def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
+    """`judged` is the result of a run in windows, which has the excerpt to show."""
     saved = run_folder.read_run(path)
-    history = read_journal(run_files.find_history(saved.folder))
+    history = judged.history if judged else read_journal(run_files.find_history(saved.folder))
     if saved.result is None or not saved.result.checks:
-        saved = replace(saved, result=build_result(judge(history, saved.settings.checkers), history))
+        saved = replace(
+            saved, result=judged or build_result(judge(history, saved.settings.checkers), history)
+        )
     logs = run_folder.read_logs(saved.folder)
     return write_report(saved, history, logs, command=run_folder.repeating(saved), file=output)
 

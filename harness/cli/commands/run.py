@@ -30,6 +30,7 @@ from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.progress import Progress
+from sunder.harness.core.windows import describe_judging
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -42,7 +43,7 @@ from sunder.harness.results.wording import count
 from sunder.history.history import History
 
 GROUPS = {
-    "What to test": "system options client plugin_names workload checkers waive vary preset mutant",
+    "What to test": "system options client plugin_names workload checkers waive windows fail_fast vary preset mutant",
     "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max",
     "Clients": "time recovery_time rate concurrency keys",
@@ -192,6 +193,8 @@ def announce(settings: Settings) -> None:
     )
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen, sys.stderr)
+    if judging := describe_judging(test):
+        screen.prose(judging, sys.stderr)
     if not find_world(settings.world).deterministic:
         screen.note(
             "The seed repeats the operations and faults of this run. On real nodes their timing and order still vary."
@@ -202,10 +205,16 @@ def announce(settings: Settings) -> None:
 def watch_run() -> Generator[Callable[[Progress], None]]:
     """Yields a callback for the runner that shows the progress in one line. Meanwhile, SIGTERM acts like Ctrl-C."""
     began: tuple[float, float] | None = None
+    anomaly = ""
     with processes.interruptible(), screen.line() as show:
 
         def report(progress: Progress) -> None:
-            nonlocal began
+            nonlocal began, anomaly
+            if progress.anomaly != anomaly:
+                anomaly = progress.anomaly
+                screen.prose(
+                    f"{screen.paint('ANOMALY', 'red')}  after {progress.seconds:.0f} s: {anomaly}", sys.stderr
+                )
             now = time.monotonic()
             # Start measuring at the first progress report, so that the pace does not include the time for starting
             # containers.
@@ -239,6 +248,8 @@ def describe(p: Progress, pace: float | None = None) -> str:
         elif pace is not None:
             words[0] += f", {screen.duration(max(left, 0) * pace)} left"
         words.append(f"{done / p.seconds:.0f} a second")
+    if p.anomaly:
+        words.append("INVALID")
     if p.faults:
         words.append(f"faults: {', '.join(p.faults)}")
     return "  ".join(words)

@@ -38,6 +38,8 @@ ASKING = (
 )
 """The methods that must ask the database. Others may return what it has sent earlier, such as a message or an id."""
 
+THREADS_MAX = 500
+
 MEMORY_NS = 5_000_000
 """A slower answer may have come without packets, for example through `docker exec`."""
 
@@ -73,8 +75,18 @@ def _listen() -> None:
             _seen.add(place)
             _traffic.places.setdefault(threading.current_thread(), set()).add(place)
             _traffic.changes += 1
+            if len(_traffic.places) > THREADS_MAX:
+                _forget_ended_threads()
 
     sys.addaudithook(note)
+
+
+def _forget_ended_threads() -> None:
+    """Keeps only what they have shown, because a long run opens a great many connections."""
+    ended = [thread for thread in [*_traffic.places] if not thread.is_alive()]
+    _traffic.direct |= report()[0]
+    for thread in ended:
+        _traffic.places.pop(thread, None)
 
 
 def watch() -> None:

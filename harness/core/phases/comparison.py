@@ -116,6 +116,8 @@ def final_keys(session: Session) -> list[str]:
         return list(test.schedule.keys)
     workload = session.workload
     usual = workload.keys(test.workload_options)
+    if session.windows is not None:
+        return session.windows.final_keys or usual
     has_transactions = workload.final_f == "txn"
     chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
     if not (has_transactions or chooses_keys):
@@ -187,7 +189,8 @@ class Comparison:
         """
         if self._judges_losses:
             with suppress(Undecidable):  # the checker reports this
-                self._lacks_write = lacks_writes(read_journal(self._session.journal.bytes()))
+                windows, journal = self._session.windows, self._session.journal
+                self._lacks_write = lacks_writes(windows.latest if windows else read_journal(journal.bytes()))
         world, attempts = self._world, 0
         while True:
             attempts += self._recovered_ns is not None

@@ -18,6 +18,7 @@ from sunder.history.generator import NEVER, Generator, any_of, as_long_as, time_
 from sunder.history.op import SHARED_PROCESS
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 from sunder.nemeses.watchful import follow_bursts
+from sunder.workloads.windows import in_windows
 
 GRACE_NS = 5_000_000_000
 """How long to wait for the last operations."""
@@ -56,7 +57,13 @@ class Load:
         self._is_unhurried = test.script is None and not test.world.simulated
         self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
         launcher, self._obstacle = choose_launcher(test)
-        self._pool = launcher and Pool(session, launcher)
+        windows = session.windows
+        self._pool = launcher and Pool(
+            session,
+            launcher,
+            lambda: windows and windows.current(),
+            lambda: windows is not None and test.rate == math.inf and windows.is_judge_behind(),
+        )
         self._interpreter = Interpreter(
             session.world,
             template.allow_quiet_periods(self._generator()),
@@ -99,8 +106,12 @@ class Load:
         # must choose the same operations.
         session.draw.reseed(self._test.seed)
         # A watchful plan has more faults than any database has time for.
-        if self._test.schedule is None and not self._test.watchful:
+        if self._test.schedule is None and not (self._test.watchful or self._interpreter.is_stopped):
             session.nemesis.record_left_out()
+
+    def stop(self) -> None:
+        """Begins no further operation or fault."""
+        self._interpreter.stop()
 
     def continue_with_next_seed(self) -> None:
         """Changes to the next seed of the run, if its time has come.
@@ -142,12 +153,15 @@ class Load:
 
     def _operations(self) -> Generator:
         test, options = self._test, self._test.workload_options
-        if guarantees.needs_short_lived_keys(test.database, test.workload):
+        windows = self._session.windows
+        if not windows and guarantees.needs_short_lived_keys(test.database, test.workload):
             options = msgspec.structs.replace(options, short_lived_seconds=test.time_seconds)
         operations = shape_load(
             test.workload, options, test.database.chosen_client(), self._session.nemesis.active_families
         )
-        return self._pool.hand_out(operations) if self._pool else operations
+        if self._pool:
+            return self._pool.hand_out(operations)
+        return in_windows(operations, windows.current) if windows else operations
 
     def _faults(self, planned: Sequence[TimedFault]) -> Generator:
         schedule = Schedule(concurrency=self._test.concurrency, faults=tuple(planned))

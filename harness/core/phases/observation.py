@@ -191,6 +191,7 @@ def report_progress(session: Session) -> None:
             seconds=session.world.now_ns() / 1e9,
             total_seconds=session.test.time_seconds,
             faults=tuple(session.nemesis.standing),
+            anomaly=session.windows.anomaly if session.windows else "",
             **session.recorder.counts,
         )
         session.progress(progress)

@@ -146,7 +146,7 @@ def _errors(history: History, lines: Ints) -> Named:
     errors: dict[str | None, int] = {None: 0}
     codes = np.zeros(len(lines), np.int64)
     for row in np.flatnonzero(lines >= 0):
-        said = history.events[int(lines[row])].error
+        said = history.event(int(lines[row])).error
         codes[row] = errors.setdefault(cut(said, ERROR_MAX) if said else None, len(errors))
     return Named(codes, tuple(errors))
 

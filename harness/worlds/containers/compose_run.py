@@ -21,7 +21,7 @@ import msgspec
 from sunder.harness.common.tasks import explain_delay
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
-from sunder.harness.worlds.containers.engine import DockerProblem, labels, open_engine
+from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
 from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, make_tmpfs
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
@@ -224,7 +224,7 @@ class ComposeContainers(ForeignContainers):
         return name
 
     def _labels(self) -> dict[str, str]:
-        return labels(self.run_id, keep=self._leave_running)
+        return self.label()
 
     def _keeps_data(self, service: str) -> bool:
         return self._roles[service] == NODE and bool(self._data)

@@ -6,8 +6,9 @@ import secrets
 import socket
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
+from pathlib import Path
 from typing import IO, Any, TypeVar, cast
 
 import docker
@@ -172,9 +173,18 @@ def run_once(client: Engine, image: str, command: list[str], **options: Any) -> 
         container.remove(force=True, v=True)
 
 
-def labels(run: str, *, keep: bool = False) -> dict[str, str]:
-    """Returns the labels for a container or network that this process creates."""
-    return {RUN_LABEL: run, OWNER_LABEL: unique_id()} | ({KEEP_LABEL: "1"} if keep else {})
+def labels(run: str, *, keep: bool | Path = False) -> dict[str, str]:
+    """Returns the labels for a container or network that this process creates.
+
+    `keep` says whether it shall outlive its run. A path means that it does while this file exists.
+    """
+    kept = {KEEP_LABEL: "1" if keep is True else str(keep)} if keep else {}
+    return {RUN_LABEL: run, OWNER_LABEL: unique_id()} | kept
+
+
+def is_kept(labels: Mapping[str, str]) -> bool:
+    """Whether something with these labels shall outlive its run."""
+    return KEEP_LABEL in labels and (labels[KEEP_LABEL] == "1" or Path(labels[KEEP_LABEL]).is_file())
 
 
 class ContainerShell(Remote):

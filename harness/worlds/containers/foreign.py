@@ -256,7 +256,7 @@ class ForeignContainers(Containers):
         mount = docker.types.Mount(
             self._data,
             f"sunder-{self.run_id}-{node}-data",
-            labels=labels(self.run_id, keep=self._leave_running),
+            labels=self.label(),
             driver_config=docker.types.DriverConfig("local", make_tmpfs(self._data_mb)),
         )
         with open_engine() as client:

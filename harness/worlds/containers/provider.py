@@ -67,6 +67,8 @@ class Containers(Provider):
         self._image = image_tag
         self._mechanisms = diagnosis.select_mechanisms(families)
         self._leave_running = leave_running
+        self.keep_file: Path | None = None
+        """If `keep` may be called, the file that it creates. Until then, the containers of a killed run are removed."""
         self._isolated = isolated
         self._addresses: dict[str, str] = {}
         self._clients: list[Engine] = []
@@ -74,6 +76,15 @@ class Containers(Provider):
         """Whether the engine has no containers or networks of this run."""
         self._has_faults = True
         """Whether containers of the user may still have faults."""
+
+    def keep(self) -> None:
+        if self.keep_file is not None:
+            self.keep_file.write_text("The containers of this run stay while this file exists.\n")
+            self._leave_running = self.stays_reachable = True
+
+    def label(self) -> dict[str, str]:
+        """Returns the labels for a container, network or volume of this run."""
+        return labels(self.run_id, keep=self._leave_running or self.keep_file or False)
 
     def examine(self) -> dict[str, Support]:
         return examine_containers(self._image).supports
@@ -155,7 +166,7 @@ class Containers(Provider):
                     self._network(network),
                     driver="bridge",
                     ipam=docker.types.IPAMConfig(pool_configs=pools),
-                    labels=labels(self.run_id, keep=self._leave_running),
+                    labels=self.label(),
                     options={"com.docker.network.bridge.name": f"sunder-{self.run_id[:7]}{number or ''}"},
                     internal=self._isolated,
                 )
@@ -222,7 +233,7 @@ class Containers(Provider):
         return client.containers.create(
             image,
             name=f"sunder-{self.run_id}-{node}",
-            labels=labels(self.run_id, keep=self._leave_running) | {"sunder.node": node},
+            labels=self.label() | {"sunder.node": node},
             network=network,
             networking_config={network: endpoint},
             **{"log_config": docker.types.LogConfig(type="json-file"), **options},

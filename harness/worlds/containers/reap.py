@@ -12,11 +12,11 @@ from sunder.harness.common.processes import is_alive
 from sunder.harness.worlds.containers.engine import (
     GUARD,
     GUARDS_LABEL,
-    KEEP_LABEL,
     OWNER_LABEL,
     RUN_LABEL,
     Engine,
     end_guard,
+    is_kept,
     start_command,
 )
 
@@ -59,7 +59,7 @@ def reap_containers(
         if owner := part.labels[RUN_LABEL]:
             if OWNER_LABEL in part.labels and is_alive(part.labels[OWNER_LABEL]):
                 living.add(owner)
-            elif all or KEEP_LABEL not in part.labels:
+            elif all or not is_kept(part.labels):
                 dead.add(owner)
     dead -= living
     parts = [part for part in found if part.labels[RUN_LABEL] in dead]

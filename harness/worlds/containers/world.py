@@ -15,6 +15,7 @@ from sunder.harness.core.database import Database
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Check, Diagnosis, Tell
+from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld, has_program
 from sunder.workloads import TEMPLATE
@@ -160,6 +161,9 @@ class Docker(ContainerWorld):
                 isolated=database.isolated,
             )
         provider.stays_reachable = keep
+        # The containers of a user must lose their faults at the end, and they stay anyway.
+        if test.fail_fast and isinstance(provider, Containers) and not self.finds_running_nodes(database):
+            provider.keep_file = folder.resolve() / run_files.KEPT
         return provider
 
     def record(

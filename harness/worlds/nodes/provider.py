@@ -50,6 +50,9 @@ class Provider:
         self._supports: dict[str, Support] = {}
         self._changes: set[asyncio.Task[Any]] = set()
 
+    def keep(self) -> None:
+        """Leaves the machines running after the run, if the provider can. Sets `stays_reachable` in this case."""
+
     async def prepare(self) -> dict[str, str]:
         """Cleans up after killed runs. Returns the IPv4 address of each node.
 

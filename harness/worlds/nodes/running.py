@@ -7,6 +7,7 @@ import time
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar
@@ -255,6 +256,11 @@ class NodesWorld:
         if cancelled is not None:
             raise cancelled
         stopping.result()
+
+    def keep(self) -> None:
+        self.provider.keep()
+        if self.provider.stays_reachable and self._collection is not None:
+            self._collection = replace(self._collection, stops_nodes=False)
 
     async def _stop(self, is_interrupted: bool) -> None:
         self._processes.end_throttling(self._all)

@@ -244,6 +244,9 @@ class SimWorld:
     def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
         return client
 
+    def keep(self) -> None:
+        """Does nothing, because the seed brings a simulation to the same state again."""
+
     def report_to(self, recorder: Recorder) -> None:
         self.watcher.report_to(recorder)
 

@@ -1,0 +1,547 @@
+"""Judges a long run in bounded memory, one window at a time. `sunder run` and `sunder check` both use it.
+
+Each window has its own keys (workloads/windows.py), so the ordinary checkers can judge it alone. When the clients have
+left a window, an auditor reads its keys, and the history says so. Then the window is judged, and its events are dropped.
+Only their place in the file and a hash of each last answer remain.
+
+Auditors read some keys again later. If such a read has the known answer, nothing changes. Otherwise, the window is read
+from the file and judged again. This also happens for any other late operation, so no history can hide an anomaly by its order.
+
+Some checkers, such as `lost_writes`, need a final read after the heal. For them, the auditor's read stands in. If that looks
+wrong, it may only have been stale. The window is then unsettled, and the run gives its keys real final reads.
+
+A checker may call a window unknown only because nothing succeeded in it. To tell this from a real doubt, the window is
+judged together with a valid one, as it would be in the whole history.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import closing
+from itertools import chain
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from sunder.checkers import registry
+from sunder.checkers.obligations import Decision, checker_of, decide
+from sunder.checkers.verdict import ANOMALIES_MAX, LOST, Valid, Verdict, reason_of
+from sunder.harness.judging import verdicts
+from sunder.harness.judging.outline import Outline
+from sunder.harness.judging.verdicts import Judged
+from sunder.history.excerpt import Excerpt
+from sunder.history.history import History, Operation, match_events, pair_events
+from sunder.history.op import NEMESIS, PROBE, Header, Op, Process
+from sunder.history.stored import without_gc
+from sunder.history.stream import JournalStream
+from sunder.workloads.windows import AUDITED, is_auditor, list_keys, window_of
+
+WITHOUT_FINAL_READS = frozenset(
+    {"linearizability", "sequential", "causal", "sessions", "staleness", "siblings"}
+)
+WITH_FINAL_READS = frozenset({"lost_writes", "resurrection", "set_full", "cart", "counter", "transactions"})
+"""The checkers that can judge windows."""
+
+ACROSS_KEYS = frozenset({"sequential", "causal", "sessions", "transactions"})
+"""Those that also judge the order in which a client uses different keys."""
+
+ON_LAST_WINDOWS = frozenset({"convergence", "durability", "invariants"})
+LAST_WINDOWS = 3
+"""These checkers examine the nodes after the heal, so they get only the last windows."""
+
+WATCHED = {"property": "properties", "resources": "resources"}
+"""The observations that can break a guarantee during the run, each with its checker."""
+
+BEHIND_MAX = 8
+"""A window is judged when this many newer ones have begun, even if no auditor has read it."""
+
+EXPLAINED_MAX = 3
+"""This many invalid windows get final reads, and the report shows the operations around this many anomalies."""
+
+AROUND_EVENTS = 1_000
+FAULTS_BEFORE, FAULTS_AFTER = 30, 100
+"""How many operations of the nemesis may explain an anomaly."""
+
+UNSETTLED_MAX = 3_000
+"""The most keys that get final reads. If more are unsettled, the verdict is unknown."""
+
+OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
+"""The observations after the heal that checkers of data use."""
+
+HARNESS = (NEMESIS, PROBE)
+
+NO_WINDOW = -1
+"""The window of all other keys, such as the one that clients use after the heal."""
+
+
+def can_judge_windows(checker: str) -> bool:
+    """Whether a checker works for a run in windows. A user's checker says so with `judges_windows = True`."""
+    known = (*WITHOUT_FINAL_READS, *WITH_FINAL_READS, *ON_LAST_WINDOWS, *registry.OF_EVERY_SYSTEM)
+    return checker in known or getattr(registry.CHECKERS.get(checker), "judges_windows", False)
+
+
+class _Window:
+    __slots__ = ("answers", "events", "is_tested", "number", "places", "running", "verdicts")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.events: list[Op] = []
+        """Those that were not judged yet."""
+        self.running = 0
+        self.places = array("q")
+        """The first and the last index of each stretch of the file with judged events."""
+        self.answers = array("Q")
+        self.verdicts: dict[str, Verdict] = {}
+        """Only those that are not valid."""
+        self.is_tested = False
+
+    def is_invalid(self, checker: str) -> bool:
+        return checker in self.verdicts and self.verdicts[checker].valid is Valid.INVALID
+
+
+class WindowJudge:
+    """Judges the journal in a stream. Call `advance` while the file grows, and `conclude` at the end.
+
+    `header` has the obligations to judge. `on_anomaly` gets one sentence when a checker finds its first anomaly.
+    All methods raise Malformed if the journal is damaged.
+    """
+
+    def __init__(
+        self, stream: JournalStream, header: Header, on_anomaly: Callable[[str], None] = lambda text: None
+    ) -> None:
+        self._stream, self._header, self._on_anomaly = stream, header, on_anomaly
+        counted = {*map(checker_of, header.obligations)}
+        needed = verdicts.select_needed_checkers(History(header, ()))
+        self._checkers = [
+            name
+            for name in needed
+            if name in counted
+            and can_judge_windows(name)
+            and name not in (*registry.OF_EVERY_SYSTEM, *ON_LAST_WINDOWS)
+        ]
+        self._watched = {f: name for f, name in WATCHED.items() if name in counted and name in needed}
+        self._outline = Outline(header)
+        self._windows: dict[int, _Window] = {}
+        self._open: dict[int, _Window] = {}
+        """The windows with events that were not judged yet."""
+        self._by_key: dict[Any, _Window] = {}
+        self._running: dict[Process, tuple[_Window, list[Op]]] = {}
+        self._due: set[int] = set()
+        self._phases: list[Op] = []
+        self._after_heal: list[Op] | None = None
+        self._companions: dict[str, Sequence[Op]] = {}
+        """For each checker, the smallest window that was valid."""
+        self._tested = Counter[str]()
+        self._invalid: list[_Window] = []
+        self._announced: set[str] = set()
+        self._changed: set[str] = set()
+        self._watch_index = self._reads_again = 0
+
+    def advance(self) -> bool:
+        """Reads further events, and judges the windows that are complete. Returns False at the current end of the file."""
+        events = self._stream.read()
+        self._add(events)
+        for number in sorted(self._due):
+            if not self._open[number].running:
+                self._judge(self._open[number])
+        if self._changed and len(self._stream) >= self._watch_index:
+            self._watch()
+        return bool(events)
+
+    def list_unsettled(self) -> list[str]:
+        """Returns the keys that need final reads, the most important first."""
+        doubtful = (
+            window
+            for window in reversed(self._windows.values())
+            if any(each.valid is Valid.UNKNOWN for each in window.verdicts.values())
+        )
+        keys: dict[str, None] = {}
+        for window in chain(self._invalid[:EXPLAINED_MAX], doubtful):
+            if len(keys) < UNSETTLED_MAX:
+                keys |= dict.fromkeys(str(key) for key in _keys_in(self._fetch(window)) if key is not None)
+        return [*keys]
+
+    def recall_latest(self) -> History:
+        """Returns the last windows."""
+        return Excerpt(self._header, [*self._phases, *self._fetch_latest()])
+
+    def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
+        """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
+        while self.advance():
+            pass
+        self._add(self._stream.read_unfinished_line())
+        unfinished = [Operation(stack[0]) for _, stack in self._running.values()]
+        self._outline.add_operations([op for op in unfinished if not is_auditor(op.process)])
+        latest = self._fetch_latest()
+        for window in [*self._open.values()]:
+            self._judge(window)
+        for window in self._windows.values():
+            if not window.is_tested and window.verdicts.keys() & self._companions.keys():
+                self._check(window, self._fetch(window))  # there was no valid window to compare it with
+        known = {name: self._sum_up(name) for name in self._checkers}
+        outline = self._outline.excerpt()
+        needed = verdicts.select_needed_checkers(outline)
+        observations = _restrict(self._outline.list_observations(), _keys_in(latest))
+        names = [name for name in needed if name in ON_LAST_WINDOWS]
+        for verdict in registry.check_all(Excerpt(self._header, [*observations, *latest]), names):
+            known[verdict.checker] = verdict
+        others = [name for name in needed if name in registry.OF_EVERY_SYSTEM]
+        known |= {verdict.checker: verdict for verdict in registry.check_all(outline, others)}
+        decision = verdicts.conclude(outline, [known[name] for name in needed if name in known], failure)
+        return Judged(decision, self._illustrate(decision))
+
+    # Reading
+
+    def _add(self, events: Sequence[Op]) -> None:
+        running, by_key, outline = self._running, self._by_key, self._outline
+        finished: list[Operation] = []
+        for event in events:
+            process = event.process
+            if process in running:
+                window, stack = running[process]
+                outer = stack[0]
+                if event.type == "invoke":
+                    stack.append(event)
+                elif stack[-1].f == event.f:
+                    stack.pop()
+                else:
+                    [*match_events([event])]  # raises Malformed, unless the event completes nothing
+                    continue
+                window.events.append(event)
+                if not stack:
+                    del running[process]
+                    window.running -= 1
+                if process.__class__ is int or not is_auditor(process):
+                    if stack:
+                        outline.add_nested_event(event, outer)
+                    else:
+                        finished.append(Operation(outer, event))
+            elif process in HARNESS:
+                outline.add_operations(finished)
+                finished = []
+                self._add_harness_event(event)
+            elif event.type == "invoke":
+                window = by_key.get(event.key) or self._enter_window(event)
+                window.events.append(event)
+                window.running += 1
+                running[process] = window, [event]
+            else:
+                [*match_events([event])]
+        outline.add_operations(finished)
+
+    def _enter_window(self, invocation: Op) -> _Window:
+        number = _find_window(invocation)
+        if number not in self._windows:
+            self._windows[number] = _Window(number)
+            self._due |= {each for each in self._open if NO_WINDOW < each <= number - BEHIND_MAX}
+        window = self._open[number] = self._windows[number]
+        if invocation.f != "txn":
+            self._by_key[invocation.key] = window
+        return window
+
+    def _add_harness_event(self, event: Op) -> None:
+        if event.f == AUDITED and event.process == PROBE:
+            if isinstance(event.value, int):
+                self._due |= {each for each in self._open if NO_WINDOW < each <= event.value}
+            return
+        self._outline.add_harness_event(event)
+        if event.f == "phase":
+            self._phases.append(event)
+            if event.value == "heal" and self._after_heal is None:
+                self._after_heal = []
+        elif event.process == PROBE and self._after_heal is not None and event.f in OF_DATA:
+            self._after_heal.append(event)
+        if event.type == "ok" and event.f in self._watched:
+            self._changed.add(self._watched[event.f])
+
+    def _fetch(self, window: _Window) -> list[Op]:
+        """Returns all events of a window. Reads those from the file that have left the memory."""
+        found: list[Op] = []
+        for first, last in zip(window.places[::2], window.places[1::2], strict=True):
+            depths: dict[Process, int] = {}
+            for event in self._stream.read_again(first, last):
+                depth = depths.get(event.process, 0)
+                is_call = event.type == "invoke"
+                if depth or (
+                    is_call and _find_window(event) == window.number and event.process not in HARNESS
+                ):
+                    depths[event.process] = depth + (1 if is_call else -1)
+                    found.append(event)
+        return found + window.events
+
+    def _fetch_latest(self) -> list[Op]:
+        numbers = {*sorted(self._windows)[-LAST_WINDOWS:], NO_WINDOW} & self._windows.keys()
+        return [event for number in numbers for event in self._fetch(self._windows[number])]
+
+    # Judging one window
+
+    @without_gc()
+    def _judge(self, window: _Window) -> None:
+        new, is_first = window.events, not window.places
+        is_given_up = window in self._invalid[EXPLAINED_MAX:] and all(map(window.is_invalid, self._checkers))
+        reads = [] if is_first else pair_events(new)
+        self._reads_again += sum(op.type == "ok" and op.parent is None and _is_last_read(op) for op in reads)
+        if is_first or not (is_given_up or (not window.verdicts and _repeat_answers(reads, window.answers))):
+            self._check(window, self._fetch(window))
+        window.places.extend((new[0].index, new[-1].index))
+        window.events = []
+        del self._open[window.number]
+        self._due.discard(window.number)
+        self._by_key.clear()
+
+    def _check(self, window: _Window, events: list[Op]) -> None:
+        """Judges all events of a window."""
+        history = Excerpt(self._header, [*self._describe_nodes(events), *events])
+        last_reads = _find_last_reads(history)
+        window.answers = array("Q", map(_hash_answer, last_reads))
+        names = [name for name in self._checkers if name not in WITHOUT_FINAL_READS]
+        ended = _as_final(history, last_reads) if names else history
+        found = {
+            verdict.checker: (verdict, part)
+            for part, own in ((history, [n for n in self._checkers if n not in names]), (ended, names))
+            for verdict in (registry.check_all(part, own, witnesses=False) if own else ())
+        }
+        was_tested, window.verdicts = window.is_tested, {}
+        window.is_tested = self._companions.keys() >= {*self._checkers}
+        for name, (verdict, part) in found.items():
+            if verdict.valid is Valid.VALID:
+                self._tested[name] += not (window.places or was_tested)
+                if name not in self._companions or len(part.events) < len(self._companions[name]):
+                    self._companions[name] = part.events
+            elif verdict.valid is not Valid.UNKNOWN or not self._is_only_idle(name, part):
+                self._note(window, verdict if part is history else _without_stand_ins(history, verdict))
+
+    def _describe_nodes(self, events: Sequence[Op]) -> list[Op]:
+        """Returns the phases, and what was seen inside the nodes of the keys of these events."""
+        if not (self._after_heal and events[-1].index > self._after_heal[0].index):
+            return self._phases
+        return [*self._phases, *_restrict(self._after_heal, _keys_in(events))]
+
+    def _is_only_idle(self, checker: str, history: History) -> bool:
+        events = {event.index: event for event in (*self._companions.get(checker, ()), *history.events)}
+        if len(events) == len(history.events):
+            return False
+        clients = [e for e in events.values() if e.process not in HARNESS]
+        both = Excerpt(
+            self._header, [*self._describe_nodes(sorted(clients, key=lambda e: e.index)), *clients]
+        )
+        return registry.run_checker(checker, both).valid is Valid.VALID
+
+    def _note(self, window: _Window, verdict: Verdict) -> None:
+        if verdict.valid is Valid.INVALID:
+            if window not in self._invalid:
+                self._invalid.append(window)
+            if len(self._invalid) > ANOMALIES_MAX and window not in self._invalid[:ANOMALIES_MAX]:
+                more = verdict.more + len(verdict.anomalies[1:])
+                verdict = replace(verdict, anomalies=verdict.anomalies[:1], more=more)
+            self._announce(verdict)
+        window.verdicts[verdict.checker] = verdict
+
+    def _watch(self) -> None:
+        """Judges the new observations. This takes longer as the run goes on, so it is done less and less often."""
+        events = self._outline.harness_events
+        for name in sorted(self._changed - self._announced):
+            own = [e for e in events if e.process == NEMESIS or self._watched.get(e.f) == name]
+            self._announce(registry.run_checker(name, Excerpt(self._header, own)))
+        self._changed.clear()
+        self._watch_index = len(self._stream) + len(events) // 2
+
+    def _announce(self, verdict: Verdict) -> None:
+        if verdict.valid is Valid.INVALID and verdict.checker not in self._announced:
+            decision = decide(self._header.obligations, [verdict], self._header.waived)
+            if decision.verdict is Valid.INVALID:
+                self._announced.add(verdict.checker)
+                self._on_anomaly(decision.message.removeprefix(f"{Valid.INVALID}: "))
+
+    # The whole run
+
+    def _sum_up(self, checker: str) -> Verdict:
+        """Returns the verdict of a checker on all windows."""
+        found = [(w, w.verdicts[checker]) for w in self._windows.values() if checker in w.verdicts]
+        windows = len(self._windows.keys() - {NO_WINDOW})
+        evidence: dict[str, Any] = {"windows": windows, "reads_of_old_keys": self._reads_again}
+        if invalid := [(window, each) for window, each in found if each.valid is Valid.INVALID]:
+            first = self._explain(*invalid[0])
+            return _join(first, [each for _, each in invalid[1:]], evidence)
+        if found:
+            _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
+            others = f" (and {len(found) - 1:,} more windows)" if found[1:] else ""
+            return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
+        example = registry.run_checker(checker, Excerpt(self._header, self._companions.get(checker, ())))
+        summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
+        across = [f"{checker} across the borders of windows"] * (checker in ACROSS_KEYS and windows > 1)
+        not_judged = "; ".join(filter(None, [example.not_judged, *across]))
+        return replace(example, evidence=evidence | {"summary": summary}, not_judged=not_judged, proofs=())
+
+    def _explain(self, window: _Window, verdict: Verdict) -> Verdict:
+        """Judges an invalid window again, with the faults around it, and makes the witnesses small."""
+        events = self._fetch(window)
+        faults = pair_events(e for e in self._outline.harness_events if e.process == NEMESIS)
+        at = sum(op.index < events[0].index for op in faults)
+        near = faults[max(0, at - FAULTS_BEFORE) : at + FAULTS_AFTER]
+        context = [event for op in near for event in (op.invoke, op.complete) if event is not None]
+        keys = {each.key for each in verdict.anomalies}
+        for part in ([event for event in events if event.key in keys], events):  # few keys are quicker
+            history = Excerpt(self._header, [*self._describe_nodes(part or events), *context, *part])
+            [again] = registry.check_all(history, [verdict.checker])
+            if len(again.anomalies) >= len(verdict.anomalies):
+                return again
+        return verdict
+
+    def _illustrate(self, decision: Decision) -> Excerpt:
+        """Returns the outline with the witnesses of all anomalies, and with every operation around the first ones."""
+        anomalies = [each for verdict in decision.checks for each in verdict.anomalies]
+        ranges = sorted(
+            (max(0, index - AROUND_EVENTS), min(index + AROUND_EVENTS, len(self._stream) - 1))
+            for each in anomalies[:EXPLAINED_MAX]
+            for index in each.witness
+        )
+        wanted = [*ranges, *((index, index) for each in anomalies for index in each.witness)]
+        events: list[Op] = []
+        for window in self._windows.values():
+            places = [*zip(window.places[::2], window.places[1::2], strict=True)]
+            if own := [(a, b) for a, b in wanted if any(a <= last and first <= b for first, last in places)]:
+                events += _select_overlapping(self._fetch(window), own)
+        found = self._outline.excerpt(events)
+        found.complete_ranges = _merge_ranges([*found.complete_ranges, *ranges])
+        found.torn = self._stream.torn
+        return found
+
+
+def judge_windows(
+    path: Path,
+    header: Header | None = None,
+    failure: verdicts.Failure | None = None,
+    progress: Callable[[int], None] = lambda events: None,
+) -> Judged:
+    """Judges the journal of a run in windows. `header` replaces its own. Raises Malformed if the file is damaged."""
+    with closing(JournalStream(path)) as stream:
+        judge = WindowJudge(stream, header or verdicts.prepare_header(stream.header))
+        while judge.advance():
+            progress(len(stream))
+        return judge.conclude(failure)
+
+
+def _find_window(invocation: Op) -> int:
+    number = window_of(invocation.key if invocation.f != "txn" else next(list_keys(invocation), None))
+    return NO_WINDOW if number is None else number
+
+
+def _keys_in(events: Iterable[Op]) -> dict[Any, None]:
+    return {key: None for event in events if event.type == "invoke" for key in list_keys(event)}
+
+
+def _restrict(observations: Iterable[Op], keys: Collection[Any]) -> Iterator[Op]:
+    """Removes all other keys from the observations of nodes. Otherwise, their values would seem to come from nowhere."""
+    for event in observations:
+        value: Any = event.value
+        if event.f in ("replica", "homes") and type(value) is dict:
+            yield replace(event, value={key: value[key] for key in keys if key in value})
+        elif event.f == "hints" and type(value) is list:
+            hints = cast("list[Any]", value)
+            yield replace(
+                event, value=[h for h in hints if type(h) is not list or any(k in keys for k in h[1:2])]
+            )
+        else:
+            yield event
+
+
+def _is_last_read(op: Operation) -> bool:
+    return is_auditor(op.process) or bool(op.invoke.meta.get("final"))
+
+
+def _find_last_reads(history: History) -> list[Operation]:
+    """Returns for each key the successful read of an auditor or a final reader that began after all other operations."""
+    reads, quiet = list[Operation](), -1
+    for op in history.client:
+        if op.invoke.process.__class__ is int or not _is_last_read(op):
+            quiet = max(quiet, (op.complete or op.invoke).index)
+        elif op.parent is None and op.type == "ok":
+            reads.append(op)
+    last: dict[Any, Operation | None] = {}
+    ends: dict[Any, int] = {}
+    for op in reads:
+        key = next(list_keys(op.invoke), None)
+        before = last.get(key)
+        is_clear = op.index > ends.get(key, quiet) or (before is not None and before.value == op.value)
+        last[key], ends[key] = op if is_clear else None, max(op.end, ends.get(key, quiet))
+    return [op for op in last.values() if op is not None]
+
+
+def _hash_answer(read: Operation) -> int:
+    return xxh3_64_intdigest(msgspec.json.encode((read.f, read.key, read.value)))
+
+
+def _repeat_answers(operations: Sequence[Operation], answers: Iterable[int]) -> bool:
+    """Whether these operations are only reads that failed, or that have one of the known answers."""
+    known = {*answers}
+    return all(
+        _is_last_read(op) and (op.type != "ok" or _hash_answer(op) in known)
+        for op in operations
+        if op.parent is None
+    )
+
+
+def _as_final(history: History, reads: Sequence[Operation]) -> History:
+    """Returns the history as if these reads were final. Keys that have final reads stay as they are."""
+    read = _keys_in(e for e in history.events if e.meta.get("final"))
+    chosen = [op for op in reads if read.keys().isdisjoint(list_keys(op.invoke))]
+    marked = {
+        event.index: replace(event, meta={**event.meta, "final": True})
+        for op in chosen
+        for event in history.between(op.index, op.end)
+        if event.process == op.process and event.type == "invoke"
+    }
+    return history.with_events(marked.get(e.index, e) for e in history.events) if marked else history
+
+
+def _without_stand_ins(history: History, provisional: Verdict) -> Verdict:
+    """Returns what a window proves by itself, if it is not valid with the auditor's reads in place of final ones."""
+    real = registry.run_checker(provisional.checker, history)
+    if real.valid is not Valid.VALID:
+        return real
+    reason = f"some keys got no final read, although an earlier read showed this: {provisional.reason}"
+    return replace(real, valid=Valid.UNKNOWN, reason=reason)
+
+
+def _join(first: Verdict, others: Sequence[Verdict], evidence: dict[str, Any]) -> Verdict:
+    """Adds the anomalies of further windows to those of the first."""
+    if not others:
+        return replace(first, evidence=first.evidence | evidence)
+    kinds = sum((Counter[str](each.evidence.get("kinds")) for each in (first, *others)), Counter[str]())
+    later = sorted((a for each in others for a in each.anomalies), key=lambda a: a.kind not in LOST)
+    # Each further window costs the report a read from the file, so few of them are shown.
+    new_kinds = {a.kind: a for a in reversed(later) if all(a.kind != b.kind for b in first.anomalies)}
+    shown = (*first.anomalies, *new_kinds.values())
+    more = sum(len(each.anomalies) + each.more for each in (first, *others)) - len(shown)
+    evidence = evidence | {"kinds": dict(kinds), "invalid_windows": len(others) + 1}
+    return replace(first, anomalies=shown, more=more, reason=reason_of(shown, more), evidence=evidence)
+
+
+def _select_overlapping(events: Sequence[Op], ranges: Sequence[tuple[int, int]]) -> Iterator[Op]:
+    """Yields the events of all operations that overlap one of these ranges of indexes, with their parts."""
+    chosen: set[int | None] = set()
+    for op in pair_events(events):
+        end = (op.complete or op.invoke).index
+        if op.parent in chosen or (op.parent is None and any(a <= end and op.index <= b for a, b in ranges)):
+            chosen.add(op.index)
+            yield from filter(None, (op.invoke, op.complete))
+
+
+def _merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """
+    >>> _merge_ranges([(5, 9), (0, 3), (7, 8)])
+    [(0, 3), (5, 9)]
+    """
+    merged: list[tuple[int, int]] = []
+    for first, last in sorted(ranges):
+        if merged and first <= merged[-1][1] + 1:
+            merged[-1] = merged[-1][0], max(last, merged[-1][1])
+        else:
+            merged.append((first, last))
+    return merged
