@@ -58,15 +58,15 @@ class Part(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reader:
-    """Reads the frames in a file's first `size` bytes. It skips damaged and unreadable parts and reports them."""
+    """Reads the frames of a file from the position `start` up to `size`. It skips damaged and unreadable parts and reports them."""
 
-    def __init__(self, disk: Disk, name: str, size: int) -> None:
+    def __init__(self, disk: Disk, name: str, size: int, start: int = 0) -> None:
         self._disk = disk
         self._name = name
         self._seed = seed_of(name)
         self._size = size
         self._buffer = b""
-        self._start = 0
+        self._start = start
         """Position of the buffer in the file."""
         self._damaged_from: int | None = None
 

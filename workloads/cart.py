@@ -12,6 +12,13 @@ from sunder.workloads.pass_through import workload
 from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
+FIRST_OPERATIONS = 3_200
+"""The number of operations on the first carts. At the default rate, these last for half a minute."""
+
+OPERATIONS_PER_CART = 200
+LIFETIME_MIN = 1_000
+"""Later carts get about OPERATIONS_PER_CART operations each, and at least LIFETIME_MIN together."""
+
 
 class Cart(body.Body, frozen=True):
     """The added and removed tags. Each item is added only once, so the item's number serves as its tag."""
@@ -33,6 +40,20 @@ def merge(read: Read) -> Cart:
 
 def carts(options: Options) -> list[str]:
     return [f"cart{i}" for i in range(max(1, options.keys // 2))]
+
+
+def _generation(i: int, options: Options) -> tuple[str, int]:
+    """Returns the suffix of the carts that an operation uses, and the number of the first operation on these carts.
+
+    A cart keeps every tag, so each operation costs more than the one before. Therefore clients move on to new carts.
+
+    >>> [_generation(i, Options()) for i in (3_199, 3_200, 4_250)]
+    [('', 0), ('-1', 3200), ('-2', 4200)]
+    """
+    if i < FIRST_OPERATIONS or not options.retires_keys:
+        return "", 0
+    earlier, age = divmod(i - FIRST_OPERATIONS, max(LIFETIME_MIN, OPERATIONS_PER_CART * (options.keys // 2)))
+    return f"-{earlier + 1}", i - age
 
 
 class _Invoker(StoreInvoker):
@@ -62,22 +83,25 @@ class _Invoker(StoreInvoker):
     window_operations_max=2_000,
     named=carts,
     invoker_type=_Invoker,
+    retires_keys=True,
 )
 def cart(ctx: Context, i: int, options: Options) -> Ask:
     """Shopping carts. Clients add and remove items, and merge siblings like an OR-Set.
 
     Five operations in ten add an item, three remove one, and two read the cart. A remove chooses a recently added item.
     """
-    keys = carts(options)
+    count, (suffix, first) = len(carts(options)), _generation(i, options)
     choice = ctx.draw("f", i) % 10
-    cart = ctx.draw("cart", i) % len(keys)
+    cart = ctx.draw("cart", i) % count
+    key = f"cart{cart}{suffix}"
     if choice < 2:
-        return Ask("read", keys[cart])
+        return Ask("read", key)
     # Find an earlier operation that added an item to this cart. The random choices of an operation depend
     # only on its number, so they can be repeated here.
     if choice < 5:
-        for back in range(1, min(i, 200) + 1):
-            j = i - 1 - (ctx.draw("back", i) + back) % min(i, 200)
-            if ctx.draw("cart", j) % len(keys) == cart and ctx.draw("f", j) % 10 >= 5:
-                return Ask("remove", keys[cart], j + 1, meta={"id": i + 1})
-    return Ask("add", keys[cart], i + 1, meta={"id": i + 1})
+        recent, start = min(i - first, 200), ctx.draw("back", i)
+        for back in range(1, recent + 1):
+            j = i - 1 - (start + back) % recent
+            if ctx.draw("cart", j) % count == cart and ctx.draw("f", j) % 10 >= 5:
+                return Ask("remove", key, j + 1, meta={"id": i + 1})
+    return Ask("add", key, i + 1, meta={"id": i + 1})

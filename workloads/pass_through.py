@@ -96,6 +96,8 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the generator of the operations. The pauses between them are added later."""
     named: Keys = number_keys("k")
     """Returns the keys to read at the end."""
+    retires_keys: bool = False
+    """Whether clients of a long run move on to further keys. These are read at the end too."""
     final_value: Callable[[str, Options], Any] = lambda key, options: None
     """Returns the value of the final read of a key."""
     reads: frozenset[str] = frozenset()
@@ -139,6 +141,7 @@ class Fields(TypedDict, total=False):
     values: Mapping[str, Any]
     final_f: str
     named: Keys
+    retires_keys: bool
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]
     window_operations_max: int

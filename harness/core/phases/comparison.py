@@ -27,6 +27,7 @@ from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import PROBE, READER, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.invoker import Invoker
+from sunder.workloads.pass_through import Declared
 
 READERS = 8
 """The number of reads that run at the same time through one node."""
@@ -120,7 +121,7 @@ def final_keys(session: Session) -> list[str]:
         return session.windows.final_keys or usual
     has_transactions = workload.final_f == "txn"
     chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
-    if not (has_transactions or chooses_keys):
+    if not (has_transactions or chooses_keys or (isinstance(workload, Declared) and workload.retires_keys)):
         return usual
     # Clients may have used new keys, so look for them in the history.
     events = [op for op in read_journal(session.journal.bytes()).events if op.f in workload.operations]

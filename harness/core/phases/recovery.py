@@ -99,7 +99,7 @@ async def _use_new_key(session: Session) -> str:
     # An operation of this workload may use several keys, so one new key is not enough.
     if isinstance(workload, PassThrough):
         return ""
-    options = msgspec.structs.replace(session.test.workload_options, keys=1)
+    options = msgspec.structs.replace(session.test.workload_options, keys=1, retires_keys=False)
     # Values have to be unique, so continue with numbers that the clients cannot have reached.
     generator = skip_operations(workload.generator(options), NEW_KEY_FIRST)
     if generator is None:

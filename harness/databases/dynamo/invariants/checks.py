@@ -145,8 +145,7 @@ class Invariants:
         at_home = True
         for group in find_home_replicas(node, key):
             have: list[str] = []
-            # Start with the nodes that have synced this key, because searching the disks of the others is slow.
-            for home in sorted(group, key=lambda home: self._copies.is_unsynced(home, key)):
+            for home in self._copies.put_synced_first(group, key):
                 if len(have) < max(w, pw) and self._copies.has(home, key, record):
                     have.append(home)
             if len(have) < pw and not node.ring.version and not self._is_excused(name):
@@ -174,11 +173,13 @@ class Invariants:
             return
         r = int(read.request.query.get("r") or setting(node, key, "r"))
         have: list[str] = []
-        for other in node.ring.order(node.ring.range_of(key)):
+        order = node.ring.order(node.ring.range_of(key))
+        for other in self._copies.put_synced_first(order, key):
             if self._copies.holds(other, key, record):
                 have.append(other)
                 if len(have) >= r:
                     return
+        have.sort(key=order.index)
         # A node may have delivered and deleted its hint since it answered the read.
         deleted_ns = self._deleted_ns.get(key, -RECENTLY_NS)
         if self._now_ns() - deleted_ns >= RECENTLY_NS and not self._is_excused(name):

@@ -1,12 +1,12 @@
 """Finds out which simulated nodes of the built-in store have durably stored a record. Changes nothing on the nodes."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from sunder.harness.worlds.simulator.disk import Platter
 from sunder.harness.worlds.simulator.runtime import Machine
 from sunder.store import versions
-from sunder.store.frames import Reader
+from sunder.store.frames import HEAD_BYTES, SECTOR_BYTES, Reader
 from sunder.store.log import DROP, PUT, inventory
 from sunder.store.node import Node
 from sunder.store.replica import pack_payload, unpack_payload
@@ -35,13 +35,19 @@ class Copies:
         if node.log.get_pending_sync(key) is None:
             return True
         platter = self._machines[name].platter
-        if is_on_disk(platter, pack_payload(b"", key, versions.encode(record))):
+        if not missing(node, key, durable(platter, key), record):
             return True
-        return not missing(node, key, durable(platter, key), record)
+        return is_on_disk(platter, pack_payload(b"", key, versions.encode(record)))
 
-    def is_unsynced(self, name: str, key: bytes) -> bool:
-        """Whether the latest record of a key is not durable on this node yet."""
-        return name in self.nodes and self.nodes[name].log.get_pending_sync(key) is not None
+    def put_synced_first(self, names: Iterable[str], key: bytes) -> Iterator[str]:
+        """Yields the nodes that have synced a key before the others, because searching their disks is slow."""
+        later: list[str] = []
+        for name in names:
+            if name in self.nodes and self.nodes[name].log.get_pending_sync(key) is not None:
+                later.append(name)
+            else:
+                yield name
+        yield from later
 
     def hinting(self, home: str, key: bytes, record: Record) -> list[str]:
         """Returns the nodes that keep this record or a newer one as a durable hint for `home`."""
@@ -115,21 +121,28 @@ def missing(node: Node, key: bytes, held: Record, record: Record) -> tuple[Versi
 
 
 def is_on_disk(platter: Platter, content: bytes) -> bool:
-    """Whether a file durably contains these bytes."""
-    return any(content in file.durable for file in platter.durable_names.values())
+    """Whether a file durably contains these bytes. Searches from the end, because they are usually recent."""
+    return any(file.durable.rfind(content) >= 0 for file in reversed(platter.durable_names.values()))
 
 
 def durable(platter: Platter, key: bytes) -> Record:
-    """Returns the record that the node would find after a restart if it lost power now."""
-    files = {name: bytes(file.durable) for name, file in platter.durable_names.items()}
-    found = b""
-    for segment in inventory(sorted(files))[0]:
-        for payload in payloads(_Files(files), segment.name, len(files[segment.name])):
-            if payload is not None and payload[:1] in (PUT, DROP):
-                name, *record = unpack_payload(payload)
-                if name == key:
-                    found = record[0] if record else b""
-    return versions.decode(found) if found else EMPTY
+    """Returns the record that the node would find after a restart if it lost power now.
+
+    Searches the log from its end, so the time does not grow with the length of the run.
+    """
+    disk: Any = _DurableFiles(platter)
+    packed = pack_payload(b"", key)
+    for segment in reversed(inventory(sorted(platter.durable_names))[0]):
+        content = platter.durable_names[segment.name].durable
+        at = len(content)
+        while (at := content.rfind(packed, 0, at + len(packed) - 1)) > HEAD_BYTES:
+            reader, parts = Reader(disk, segment.name, len(content), at - 1 - HEAD_BYTES), []
+            while parts == []:
+                parts = reader.slice(SECTOR_BYTES)
+            if parts and (payload := parts[0].payload) and payload[:1] in (PUT, DROP):
+                _, *record = unpack_payload(payload)
+                return versions.decode(record[0]) if record and record[0] else EMPTY
+    return EMPTY
 
 
 def payloads(disk: Any, name: str, size: int) -> Iterable[bytes | None]:
@@ -137,11 +150,11 @@ def payloads(disk: Any, name: str, size: int) -> Iterable[bytes | None]:
     return (part.payload for part in Reader(disk, name, size).slice(ALL) or ())
 
 
-class _Files:
+class _DurableFiles:
     """The part of a `Disk` that `Reader` needs."""
 
-    def __init__(self, files: Mapping[str, bytes]) -> None:
-        self._files = files
+    def __init__(self, platter: Platter) -> None:
+        self._files = platter.durable_names
 
     def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
-        return self._files[name][offset : offset + size]
+        return bytes(self._files[name].durable[offset : offset + size])
