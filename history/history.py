@@ -23,6 +23,9 @@ T = TypeVar("T")
 LARGE_EVENTS = 50_000
 """A history with at least this many events is large. For large histories, reports are simpler and explain fewer anomalies."""
 
+HARNESS = frozenset({NEMESIS, PROBE})
+"""The processes that are not clients."""
+
 NEVER = sys.maxsize
 """The value of `end` for an operation that may still take effect. It is greater than every index."""
 
@@ -113,7 +116,7 @@ class History:
         self.torn = torn
         """Describes the incomplete last line that was dropped. It is "" if the last line was complete."""
         self.events: Sequence[Op] = tuple(
-            e if e.index == i else msgspec.structs.replace(e, index=i) for i, e in enumerate(events)
+            [e if e.index == i else msgspec.structs.replace(e, index=i) for i, e in enumerate(events)]
         )
         """All events in order. The index of an event is its position."""
 
@@ -137,7 +140,7 @@ class History:
     @cached_property
     def client(self) -> tuple[Operation, ...]:
         """The clients' operations."""
-        return tuple(o for o in self.operations if o.process not in (NEMESIS, PROBE))
+        return tuple([o for o in self.operations if o.process not in HARNESS])
 
     @cached_property
     def timeline(self) -> Timeline:
@@ -153,7 +156,7 @@ class History:
     @cached_property
     def harness_operations(self) -> tuple[Operation, ...]:
         """Operations of the nemesis and the probe. Even a large history has only a few of them."""
-        return tuple(o for o in self.operations if o.process in (NEMESIS, PROBE))
+        return tuple([o for o in self.operations if o.process in HARNESS])
 
     @cached_property
     def nemesis(self) -> tuple[Operation, ...]:
@@ -169,12 +172,12 @@ class History:
     @cached_property
     def harness_events(self) -> tuple[Op, ...]:
         """Events of the nemesis and the probe, including phases."""
-        return tuple(e for e in self.events if e.process in (NEMESIS, PROBE))
+        return tuple([e for e in self.events if e.process in HARNESS])
 
     @cached_property
     def answered(self) -> bool:
         """Whether any operation of a client succeeded."""
-        return any(e.type == "ok" and e.process not in (NEMESIS, PROBE) for e in self.events)
+        return any(e.type == "ok" and e.process not in HARNESS for e in self.events)
 
     @cached_property
     def last_ns(self) -> int:

@@ -8,6 +8,7 @@ import os
 import threading  # noqa: TID251  only runs on real nodes start a thread
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from mmap import PROT_READ, mmap
 from pathlib import Path
 from typing import BinaryIO
@@ -29,7 +30,7 @@ from sunder.history.limits import (
     unreadable,
 )
 from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
-from sunder.history.stored import CHUNK_LINES, Lines, Stored, check_length, without_gc
+from sunder.history.stored import Lines, Stored, check_length, without_gc
 
 HEADER_BYTES_MAX = 16 * 1024 * 1024
 """The maximum length of the first line of a history. If it is longer, the file is rejected."""
@@ -37,6 +38,12 @@ HEADER_BYTES_MAX = 16 * 1024 * 1024
 MAPPED_BYTES_MIN = 1024 * 1024
 """Files larger than this are memory-mapped."""
 
+
+RUN_BYTES_MAX = 256 * 1024 * 1024
+"""The events of a run stay in memory if their text has at most this size."""
+
+CHUNK_BYTES = 512 * 1024
+"""About this much text is decoded at a time."""
 
 BLOCK_NS = 400_000_000
 BLOCK_BYTES = 256 * 1024
@@ -255,7 +262,9 @@ def _history(header: Header, text: bytes | mmap, begin: int, progress: Progress)
         last = text.rfind(b"\n") + 1
         if not is_event(text[last:]):  # keep a complete last event, even if its line break is missing
             end = last
-    large = compiled.worthwhile_for(text, begin)
+    # The checkers of every run need all its operations as objects, so decode them only once.
+    is_run = bool(header.obligations) and len(text) <= RUN_BYTES_MAX
+    large = not is_run and compiled.worthwhile_for(text, begin)
     history = read_events(header, text, begin, end, progress, large=large)
     if end < len(text):
         history.torn = describe_cut(len(history), len(text) - end)
@@ -304,27 +313,30 @@ def read_events(
 
     Raises Malformed if a line is invalid or misplaced.
     """
-    starts = array("q", [begin])
-    events = (op for op, _ in match_events(_events(text, starts, end, progress)))
     if not large:
-        return History(header, events)
-    kept = tuple(op for op in events if op.process in (NEMESIS, PROBE))
+        history = History(header, chain.from_iterable(_decode_chunks(text, begin, end, progress)))
+        _ = history.operations  # raises Malformed if a completion has no invocation
+        return history
+    starts = array("q", [begin])
+    events = match_events(chain.from_iterable(_decode_chunks(text, begin, end, progress, starts)))
+    kept = tuple(op for op, _ in events if op.process in (NEMESIS, PROBE))
     return Stored(header, Lines(text, starts), None, kept)
 
 
-def _events(
-    text: bytes | mmap, starts: array[int], end: int, progress: Callable[[float], None]
-) -> Iterator[Op]:
-    """Yields the events before the position `end`. Also appends the end of each line to `starts`."""
-    begin = starts[0]
-    while starts[-1] < end:
+def _decode_chunks(
+    text: bytes | mmap, begin: int, end: int, progress: Progress, starts: array[int] | None = None
+) -> Iterator[list[Op]]:
+    """Yields the events in `text[begin:end]`, many at a time. Also appends the end of each line to `starts`."""
+    at, count = begin, 0
+    while at < end:
         check_length(text, end)
-        first = len(starts) - 1
-        while starts[-1] < end and len(starts) - 1 - first < CHUNK_LINES:
-            after = text.find(b"\n", starts[-1], end)
-            starts.append(after + 1 if after >= 0 else end)
-        yield from decode_events(text[starts[first] : starts[-1]], first)
-        progress((starts[-1] - begin) / (end - begin))
+        after = text.find(b"\n", at + CHUNK_BYTES, end) + 1 or end
+        events = decode_events(text[at:after], count)
+        while starts is not None and starts[-1] < after:
+            starts.append(text.find(b"\n", starts[-1], end) + 1 or end)
+        yield events
+        at, count = after, count + len(events)
+        progress((at - begin) / (end - begin))
 
 
 def decode_events(text: bytes, first: int) -> list[Op]:
@@ -346,15 +358,14 @@ def decode_events(text: bytes, first: int) -> list[Op]:
 
 
 def _decode_lines(text: bytes, first: int) -> list[Op]:
-    lines = text.removesuffix(b"\n").split(b"\n")
     try:
         found = _OP.decode_lines(text)
-        if len(found) == len(lines):
+        if len(found) == text.count(b"\n") + (not text.endswith(b"\n")):
             return found
     except UNDECODABLE:
         pass
     found: list[Op] = []
-    for number, line in enumerate(lines, start=first + 2):
+    for number, line in enumerate(text.removesuffix(b"\n").split(b"\n"), start=first + 2):
         try:
             found.append(_OP.decode(line))
         except UNDECODABLE as problem:

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.history.history import History, Malformed, Operation
+from sunder.history.history import HARNESS, History, Malformed, Operation
 from sunder.history.op import NEMESIS, PROBE, Op
 
 Scalar = str | int | float | bool | None
@@ -139,7 +139,7 @@ def _client_events(events: list[Op], *, any_values: bool) -> None:
     """Checks all events of one kind in a single call, because a call for each event takes twice as long."""
     groups: defaultdict[tuple[str, str], list[Op]] = defaultdict(list)
     for event in events:
-        if event.process not in (NEMESIS, PROBE):
+        if event.process not in HARNESS:
             groups[event.type, event.f].append(event)
     wrong: list[tuple[Op, Any]] = []
     for (type, f), group in groups.items():

@@ -50,6 +50,9 @@ OWED_MAX = 10_000_000
 key's history is not judged."""
 
 
+ANSWERS_AT_ONCE = 16
+
+
 class SessionCounts(msgspec.Struct):
     """Statistics about all keys, which the verdict reports as evidence."""
 
@@ -72,6 +75,10 @@ class Owed(msgspec.Struct, frozen=True, gc=False):
     id: Any
     reach: int
     source: Operation
+
+
+Answer = tuple[Collection[Any], int, Operation]
+"""The ids that an operation wrote or returned, the number of home replicas that certainly hold them, and the operation."""
 
 
 class Sessions:
@@ -120,22 +127,23 @@ class Frontier:
         """Maps each value to the highest number of home replicas that are known to hold it."""
         self._reaches: set[int] = set()
 
-    def add(self, ids: Iterable[Any], reach: int, source: Operation) -> None:
-        """Adds the values that an operation showed. At least `reach` home replicas hold them."""
-        musts, known, excused, now = self.musts, self._reach, self._excused, source.end
-        # Reads need not show a value that may have been deleted.
+    def add(self, answers: Iterable[Answer], now: int) -> None:
+        """Adds the values of some answers. The last of them came at the event `now`."""
+        musts, known, excused = self.musts, self._reach, self._excused
+        has_grown = False
+        for shown, reach, source in answers:
+            for id in shown:
+                # Reads need not show a value that may have been deleted.
+                if known.get(id, -1) < reach and excused.get(id, NEVER) >= now:
+                    known[id] = reach
+                    musts.pop(id, None)
+                    musts[id] = Owed(id, reach, source)
+                    self._reaches.add(reach)
+                    has_grown = True
         for id in [*musts] if excused else ():
             if excused.get(id, NEVER) < now:
                 del musts[id]
-        has_grown = False
-        for id in ids:
-            if known.get(id, -1) < reach and excused.get(id, NEVER) >= now:
-                known[id] = reach
-                musts.pop(id, None)
-                musts[id] = Owed(id, reach, source)
-                has_grown = True
-        if has_grown:
-            self._reaches.add(reach)
+        if has_grown and len(musts) > 1:
             for id in self._find_replaced(musts, musts) if len(self._reaches) == 1 else self._find_outdated():
                 del musts[id]
 
@@ -152,8 +160,30 @@ class Frontier:
         ]
 
 
+class _Session:
+    """The answers that one session has received for a key. Its frontier is computed only on demand."""
+
+    def __init__(self, graph: Graph) -> None:
+        self.answers: list[Answer] = []
+        self._frontier = Frontier(graph)
+        self._added = 0
+
+    def list_musts(self, count: int) -> Mapping[Any, Owed]:
+        """Returns what reads must show after the first `count` answers. `count` must never decrease."""
+        # Add few answers at a time, because comparing distant writes is slow.
+        for first in range(self._added, count, ANSWERS_AT_ONCE):
+            answers = self.answers[first : min(first + ANSWERS_AT_ONCE, count)]
+            self._frontier.add(answers, self.answers[count - 1][2].end)
+        self._added = count
+        return self._frontier.musts
+
+
 class _Judge:
-    """Judges one key. Goes through its events in order."""
+    """Judges one key. Goes through its events in order.
+
+    No session knows more than all clients together. So single sessions matter only if a read lacks something that any
+    client knew, which is rare.
+    """
 
     def __init__(
         self,
@@ -172,7 +202,7 @@ class _Judge:
         self._found = found
         self._find_missing = graph.descent.find_missing
         self._excused = graph.removals
-        self._sessions: defaultdict[Process, Frontier] = defaultdict(lambda: Frontier(graph))
+        self._sessions: defaultdict[Process, _Session] = defaultdict(lambda: _Session(graph))
         self._all = Frontier(graph)
         self._reach_max = -1
         """The highest number of home replicas that are known to hold the same value."""
@@ -180,6 +210,8 @@ class _Judge:
         """Maps each put to the older values that its client knew and did not replace. A read that shows the put must
         also show these values."""
         self._owed_number = 0
+        self._puts: list[tuple[Any, _Session, int]] = []
+        """The puts that `_owed` lacks so far: the id, the session, and the number of answers that it had received."""
         self._cut_short = False
         self._deletes = [delete for delete in graph.deletes if delete.type == "ok"]
         first = sorted(self._deletes, key=attrgetter("end"))
@@ -188,6 +220,8 @@ class _Judge:
         self._reported: set[tuple[str, Any]] = set()
         self._examined = 0
         self._compared = 0
+        self._may_examine = True
+        """Whether the limits allow further checks of "monotonic writes" and "writes follow reads"."""
 
     def run(self) -> None:
         began: dict[int, tuple[dict[Any, Owed], int]] = {}
@@ -196,8 +230,9 @@ class _Judge:
             if event == op.index:
                 if op.f == "get":
                     began[event] = self._all.musts.copy(), self._reach_max
-                else:
-                    self._owe(op)
+                elif self._may_examine:
+                    session = self._sessions[self._session(op)]
+                    self._puts.append((op.invoke.value, session, len(session.answers)))
             else:
                 self._judge_answer(op, began.pop(op.index, None))
             if self._cut_short:
@@ -206,31 +241,43 @@ class _Judge:
 
     def _judge_answer(self, op: Operation, began: tuple[dict[Any, Owed], int] | None) -> None:
         """Judges a read. Remembers what any operation wrote or returned, because later reads must show it."""
-        reach, session = self._guarantee.reach(op), self._sessions[self._session(op)]
-        # Leave out ids that had not been written yet, because another checker reports them.
-        begun, end = self._graph.begun, op.end
-        answer = op.meta.get("returned") if began is None else op.value
-        shown = {id: None for id in answer or () if begun.get(id, NEVER) < end}
+        assert op.complete is not None, op
+        reach, begun, end = self._guarantee.reach(op), self._graph.begun, op.end
+        shown: dict[Any, None] = {}
+        for id in (op.complete.meta.get("returned") if began is None else op.value) or ():
+            # Leave out ids that had not been written yet, because another checker reports them.
+            if id in begun and begun[id] < end:
+                shown[id] = None
         if began is not None:
-            self._read(op, shown, self._guarantee.n - reach, session, *began)
+            self._read(op, shown, self._guarantee.n - reach, *began)
             if not self._guarantee.blocking:
                 shown = {}
         elif op.f == "put":
             shown[op.invoke.value] = None
-        session.add(shown, reach, op)
-        self._all.add(shown, reach, op)
-        if shown and reach > self._reach_max:
-            self._reach_max = reach
-        most = self._most.side_by_side
-        if len(session.musts) > most or len(self._all.musts) > most:
-            self._cut_short = True
+        answer = shown, reach, op
+        self._sessions[self._session(op)].answers.append(answer)
+        if shown:
+            self._all.add((answer,), end)
+            if reach > self._reach_max:  # noqa: PLR1730 # max() is slow in the hot path
+                self._reach_max = reach
+            if len(self._all.musts) > self._most.side_by_side:
+                self._cut_short = True
 
-    def _owe(self, put: Operation) -> None:
-        musts, id = self._sessions[self._session(put)].musts, put.invoke.value
-        if missing := self._find_missing(musts, self._graph.contexts[id]):
-            self._owed[id] = [musts[v] for v in missing]
-            self._owed_number += len(missing)
+    def _list_musts(self, session: _Session, count: int) -> Mapping[Any, Owed]:
+        musts = session.list_musts(count)
+        self._cut_short |= len(musts) > self._most.side_by_side
+        return musts
+
+    def _complete_owed(self) -> None:
+        for id, session, count in self._puts:
+            musts = self._list_musts(session, count)
+            if missing := self._find_missing(musts, self._graph.contexts[id]):
+                self._owed[id] = [musts[v] for v in missing]
+                self._owed_number += len(missing)
             self._cut_short |= self._owed_number > OWED_MAX
+            if self._cut_short:
+                break
+        self._puts.clear()
 
     def _report(
         self,
@@ -249,25 +296,25 @@ class _Judge:
             self._found.add(kind, witness, explain_session, kind, read, source, put, later)
 
     def _read(
-        self,
-        read: Operation,
-        shown: Collection[Any],
-        enough: int,
-        session: Frontier,
-        began: Mapping[Any, Owed],
-        reach_max: int,
+        self, read: Operation, shown: Collection[Any], enough: int, began: Mapping[Any, Owed], reach_max: int
     ) -> None:
         """If more than `enough` home replicas hold a value, the read has asked at least one of them."""
         self._counts.reads += 1
         self._counts.reads_judged += 0 <= reach_max > enough
-        for must in self._find_lacking(read, shown, enough, session.musts.values()):
-            own = self._session(self._graph.puts[must.id]) == self._session(read)
-            kind = "read-your-writes" if own else "monotonic-reads"
-            self._report(kind, (read.process, must.id), read, must.source, must.id)
+        lacking = self._find_lacking(read, shown, enough, began.values())
+        session = self._sessions[self._session(read)]
+        # If operations are nested, a session may get an answer while its read is running.
+        if lacking or (session.answers and session.answers[-1][2].end > read.index):
+            self._complete_owed()
+            musts = self._list_musts(session, len(session.answers))
+            for must in self._find_lacking(read, shown, enough, musts.values()):
+                own = self._session(self._graph.puts[must.id]) == self._session(read)
+                kind = "read-your-writes" if own else "monotonic-reads"
+                self._report(kind, (read.process, must.id), read, must.source, must.id)
         for id in shown:
             if self._removed.get(id, NEVER) < read.index:
                 self._report_undone_delete(read, id, enough)
-        if lacking := self._find_lacking(read, shown, enough, began.values()):
+        if lacking:
             if self._guarantee.regular:
                 for must in lacking:
                     self._report("stale-read", must.id, read, must.source, must.id)
@@ -311,7 +358,7 @@ class _Judge:
         """Reports values that became visible out of order: the read shows a value, but lacks an older one that its writer
         knew.
         """
-        if self._examined == self._most.examined or self._compared >= COMPARED_MAX:
+        if not self._may_examine:
             self._counts.unexamined += 1
             return
         self._examined += 1
@@ -325,6 +372,7 @@ class _Judge:
                     own = self._session(self._graph.puts[must.id]) == self._session(put)
                     kind = "monotonic-writes" if own else "writes-follow-reads"
                     self._report(kind, (id, must.id), read, must.source, must.id, put)
+        self._may_examine = self._examined < self._most.examined and self._compared < COMPARED_MAX
 
 
 def explain_session(

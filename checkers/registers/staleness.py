@@ -129,7 +129,8 @@ def _missed_siblings(graph: Graph, puts: list[Operation]) -> Missed:
         nonlocal added
         ended = bisect_left(puts, read.index, added, key=attrgetter("end"))
         if ended > added:
-            frontier.add([put.invoke.value for put in puts[added:ended]], 0, puts[ended - 1])
+            last = puts[ended - 1]
+            frontier.add([([put.invoke.value for put in puts[added:ended]], 0, last)], last.end)
             added = ended
         found: list[Operation] = []
         shown = set(read.value)

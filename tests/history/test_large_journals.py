@@ -319,7 +319,7 @@ def test_a_file_truncated_while_reading_is_reported(tmp_path: Path, monkeypatch:
     path.write_bytes(large_journal(1_000, keys=7))
     monkeypatch.setattr(journal, "MAPPED_BYTES_MIN", 1)
     monkeypatch.setattr(compiled, "worthwhile", lambda events: True)
-    monkeypatch.setattr("sunder.history.journal.CHUNK_LINES", 16)
+    monkeypatch.setattr("sunder.history.journal.CHUNK_BYTES", 1024)
     with pytest.raises(Malformed, match=r"history\.jsonl: the file was truncated while it was being read"):
         journal.read_journal(path, lambda _share: os.truncate(path, 1_000))
 

@@ -44,6 +44,9 @@ CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release",
 """Methods whose return value does not matter, unless it is False."""
 
 
+_VALUES = tuple[Value, ...]
+
+
 class WrongAnswer(UsageError):
     """A method returned something of the wrong type. `shown` is the answer as text."""
 
@@ -59,7 +62,7 @@ def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: s
     """
     if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
         try:
-            values = msgspec.convert(plain(answer.values), tuple[Value, ...])
+            values = msgspec.convert(plain(answer.values), _VALUES)
             return msgspec.structs.replace(answer, values=values)
         except (msgspec.ValidationError, RecursionError):
             raise _wrong_type(

@@ -56,7 +56,7 @@ class Copies:
             for name, node in self.nodes.items()
             if node.hints.holds(key) and not node.hints.frozen
             for target, of, hint in node.hints.pending()
-            if (target, of) == (home, key) and not missing(node, key, versions.decode(hint), record)
+            if of == key and target == home and not missing(node, key, versions.decode(hint), record)
             # The key and the record are next to each other in the log, as in `pack_payload`.
             if is_on_disk(self._machines[name].platter, pack_payload(b"", key, hint))
         ]
@@ -92,7 +92,8 @@ def _text(record: Record) -> str:
 
 def setting(node: Node, key: bytes, name: str) -> Any:
     """Returns a setting of the key's bucket."""
-    own = getattr(node.config.buckets.get(key.partition(b"/")[0].decode()), name, None)
+    buckets = node.config.buckets
+    own = getattr(buckets.get(key.partition(b"/")[0].decode()), name, None) if buckets else None
     return getattr(node.config, name) if own is None else own
 
 
@@ -117,7 +118,7 @@ def missing(node: Node, key: bytes, held: Record, record: Record) -> tuple[Versi
     if held.truncated:
         return ()  # the vector clock of `held` is incomplete, so `held` may have replaced these versions
     known = versions.counters(held.clock)
-    return tuple(v for v in record.versions if v.counter > known.get(v.actor, 0))
+    return tuple([v for v in record.versions if v.counter > known.get(v.actor, 0)])
 
 
 def is_on_disk(platter: Platter, content: bytes) -> bool:
