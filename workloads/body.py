@@ -72,7 +72,7 @@ def quote_body(value: Value | bytes) -> str:
 
 def ids(values: Iterable[Value]) -> list[Any]:
     """The ids of stored values, in order."""
-    return [id_of(value) for value in values]
+    return [*map(id_of, values)]
 
 
 def _as_bytes(value: Value | bytes) -> bytes:

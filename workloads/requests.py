@@ -31,6 +31,8 @@ class Read(msgspec.Struct, frozen=True):
 
 def marks(siblings: Siblings) -> dict[str, Any]:
     """Returns those flags of an answer that checkers need, such as `tombstone`."""
+    if not (siblings.tombstone or siblings.truncated):
+        return {}
     return {name: True for name in ("tombstone", "truncated") if getattr(siblings, name)}
 
 
@@ -138,7 +140,7 @@ class ContextInvoker(StoreInvoker):
         self._keys_max = options.keys + OLD_KEYS_MAX
 
     def _context(self, op: Op) -> Read:
-        answers: list[Read] = self._answers.get(op.key, [])
+        answers = self._answers.get(op.key, ())
         back: int = op.meta.get("back", 0)
         return answers[-1 - back] if back < len(answers) else Read()
 

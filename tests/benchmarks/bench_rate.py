@@ -81,7 +81,7 @@ def main(seconds: int = 60, clients: int = 10) -> int:
         )
         result = sunder.run(test, runs=runs)
         whole = time.perf_counter() - measured["began"]
-    sent = next(each.evidence["sent"] for each in result.verdicts if each.checker == "availability")
+    sent = next(each.evidence["sent"] for each in result.checks if each.checker == "availability")
     bare = measured["bare"]
     print(f"bare loop                  {bare:8,.0f} calls a second")
     for name, took in (("sunder, while clients run", seconds), ("sunder, with the verdict", whole)):

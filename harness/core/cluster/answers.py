@@ -78,6 +78,8 @@ def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: s
         answer = DEEP
     if answer is None and (method, workload) == ("read", "counter"):
         return 0  # a counter has no value before the first `add`
+    if method == "read" and (answer is None or answer.__class__ is int):
+        return answer  # the most frequent case needs none of the slow checks below
     wanted, description = SUM if (method, workload) == ("read", "counter") else RETURNS.get(method, USUAL)
     try:
         data = _without_progress(answer) if method == "stream" else answer
@@ -155,7 +157,8 @@ def plain(answer: Any) -> Any:
     """
     match answer:
         case bytes() | bytearray():
-            return plain(answer.decode("utf-8", "backslashreplace"))
+            text = answer.decode("utf-8", "backslashreplace")
+            return int(text) if _WRITTEN.fullmatch(text) else text
         case str():
             return int(answer) if _WRITTEN.fullmatch(answer) else answer
         case list() | tuple():

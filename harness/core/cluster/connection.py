@@ -10,7 +10,7 @@ import threading
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import CancelledError, Future
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, cast
@@ -257,8 +257,11 @@ class DriverConnection:
 
     async def _call(self, method: str, *arguments: Any, **wishes: int | None) -> Any:
         """Calls a method, and checks its answer. Passes those `wishes`, such as quorums, that the method takes."""
-        sent = with_suffix(method, arguments, self._suffix)
-        taken = {name: v for name, v in wishes.items() if v is not None and takes(self._kind, method, name)}
+        sent = with_suffix(method, arguments, self._suffix) if self._suffix else arguments
+        taken: dict[str, int] = {}
+        for name in wishes:
+            if (wish := wishes[name]) is not None and takes(self._kind, method, name):
+                taken[name] = wish
         answer = self._read_answer(method, sent, await self._ask(method, *sent, **taken))
         if answer is False:
             raise Definite(f"`{method}` {UNCHANGED}")
@@ -290,7 +293,9 @@ class DriverConnection:
 
     async def _ask(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""
-        client = await self._open_client()
+        client = self._client
+        if client is None or self._choose(self._connected) != self._connected:
+            client = await self._open_client()
         client.hold_seconds = self.hold_ns / 1e9
         is_watched = client is not self._asked and client.is_on_this_machine
         first, self._asked = sockets.Call.begin() if is_watched else None, client
@@ -317,7 +322,7 @@ class DriverConnection:
             first.note(method, answer)
         return answer
 
-    @property
+    @cached_property
     def deletes(self) -> bool:
         # Without a context, a delete would also remove siblings that its client has not read.
         return hasattr(self._kind, "delete") and takes(self._kind, "delete", "context") == self._contexts
@@ -411,14 +416,7 @@ class DriverConnection:
             await asyncio.wait([self._closing], timeout=CLOSE_S)
 
     async def _open_client(self) -> Client:
-        node = self._choose(self._connected)
-        if self._client is not None and node == self._connected:
-            return self._client
-        return await self._reconnect(node)
-
-    async def _reconnect(self, node: Node | None) -> Client:
-        """Returns a client that is connected to this node. Without a node, waits for one."""
-        node = node or await self._await_node()
+        node = self._choose(self._connected) or await self._await_node()
         if self._client is None or node != self._connected:
             self.close()
             self._client, self._connected = self._kind(), node

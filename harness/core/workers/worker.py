@@ -205,10 +205,10 @@ class _Connection(DriverConnection):
 
     announce: Callable[[bool], None]
 
-    async def _reconnect(self, node: Node | None) -> Client:
+    async def _open_client(self) -> Client:
         self.announce(True)
         try:
-            return await super()._reconnect(node)
+            return await super()._open_client()
         finally:
             self.announce(False)
 

@@ -217,6 +217,8 @@ def _serve_clients(requests: socket.socket, client: type[Client], hosts: dict[st
                 work(client, partial(_receive, pipe, hosts), shared[0], shared[1], _connect, names.Loop)
             else:
                 asyncio.run(_answer(pipe, client()))
+        except BrokenPipeError:
+            pass  # sunder was killed
         except Exception:
             traceback.print_exc()
         finally:
