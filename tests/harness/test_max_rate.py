@@ -23,7 +23,8 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core.world import Summary
+from sunder.checkers.health.formation import connections_of
+from sunder.harness.core.world import Output, Summary
 from sunder.history.alarms import Processes
 from sunder.workloads import WORKLOADS
 
@@ -101,7 +102,7 @@ class Running(VirtualWorld):
         return Processes((), {})
 
     def output(self, node: str) -> Any:
-        return sunder.harness.core.world.Output("")
+        return Output("")
 
     def summary(self) -> Summary:
         return Summary()
@@ -161,7 +162,7 @@ def run(kind: type[sunder.Client], workload: str = "register", **more: Any) -> s
         port = 1
         command = lambda self, node, nodes: "true"  # noqa: E731
 
-    settings: dict[str, Any] = {"rate": math.inf, "time_seconds": 1.5, "concurrency": 4, **more}
+    settings: dict[str, Any] = {"rate": math.inf, "time_seconds": 1.5, "concurrency": 4, "lean": True, **more}
     test = sunder.Test(database=Single(), world=Loopback(nodes=1), workload=WORKLOADS[workload], **settings)
     return sunder.run(test)
 
@@ -172,8 +173,9 @@ def of_clients(result: sunder.Result) -> list[sunder.Op]:
 
 @pytest.mark.parametrize("client", [Register, Async])
 def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[sunder.Client]) -> None:
-    result = run(client)
+    result = run(client, lean=False)
     assert result.verdict is sunder.Valid.VALID, result
+    assert connections_of(result.history).direct == (client is Register)
     puts = {(op.type, op.value): op for op in of_clients(result) if op.f == "put"}
     writes = [call for call in server.calls if call[0] == "write" and ("invoke", call[1]) in puts]
     assert len(writes) == len(puts) // 2 > 20
@@ -244,9 +246,6 @@ def test_clients_that_hang_or_die_are_replaced() -> None:
 
 
 class Large(Register):
-    def read(self, key: str) -> Any:
-        return super().read(key)
-
     def generate(self) -> str:
         self.ask("read", "")
         time.sleep(0.01)
@@ -279,6 +278,12 @@ def test_a_client_that_no_other_process_can_import_runs_in_this_one() -> None:
     assert reason.value == "another process cannot import the client"
 
 
+def test_the_option_takes_max_and_no_other_word() -> None:
+    assert sunder.run(rate="max", time="0.1s", nemesis="none", nodes=3).history.header.config["rate"] == "max"
+    with pytest.raises(sunder.UsageError, match="write a number, or max"):
+        sunder.run(rate="inf")
+
+
 def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
     faults = "- {at: 0.2s, fault: kill, nodes: [n1, n2, n3]}"
     test = sunder.Test(
@@ -293,4 +298,3 @@ def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
     result = sunder.run(test)
     counts = Counter(op.type for op in of_clients(result))
     assert counts["ok"] > 100 < counts["fail"] < 1_000
-    assert result.history.header.config["rate"] == "max"

@@ -259,8 +259,8 @@ class DriverConnection:
         """Calls a method, and checks its answer. Passes those `wishes`, such as quorums, that the method takes."""
         sent = with_suffix(method, arguments, self._suffix) if self._suffix else arguments
         taken: dict[str, int] = {}
-        for name in wishes:
-            if (wish := wishes[name]) is not None and takes(self._kind, method, name):
+        for name, wish in wishes.items():
+            if wish is not None and takes(self._kind, method, name):
                 taken[name] = wish
         answer = self._read_answer(method, sent, await self._ask(method, *sent, **taken))
         if answer is False:

@@ -55,8 +55,6 @@ class _Traffic:
     )
     """The hosts and ports to which each thread has connected."""
     unsent: str = ""
-    changes: int = 0
-    """How often `places` or `unsent` has changed."""
     direct: set[bool] = field(default_factory=set[bool])
     """For the clients in other processes, whether they connected to only one node."""
 
@@ -74,7 +72,6 @@ def _listen() -> None:
             place = cast("tuple[str, int]", arguments[1][:2])
             _seen.add(place)
             _traffic.places.setdefault(threading.current_thread(), set()).add(place)
-            _traffic.changes += 1
             if len(_traffic.places) > THREADS_MAX:
                 _forget_ended_threads()
 
@@ -124,7 +121,6 @@ class Call(NamedTuple):
             and _traffic.first_packets < self.packets == _count_packets()
         ):
             _traffic.unsent = _traffic.unsent or method
-            _traffic.changes += 1
 
 
 def _count_packets() -> int:
@@ -161,11 +157,6 @@ def add(direct: Iterable[bool], unsent: str) -> None:
     """Adds the `report` of another process."""
     _traffic.direct.update(direct)
     _traffic.unsent = _traffic.unsent or unsent
-
-
-def count_changes() -> int:
-    """Returns a number that grows whenever the `report` may have changed."""
-    return _traffic.changes
 
 
 def forget_places() -> None:

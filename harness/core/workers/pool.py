@@ -49,13 +49,13 @@ WORKERS_MAX = 100
 KEYS_MAX = 1_000
 """The limit for workloads with all keys in one operation, which must fit into a ticket."""
 
-FEED_NS = 5 * MS
-"""The time between two batches of tickets."""
+FEED_NS_MIN, FEED_NS_MAX, BATCH = 2 * MS, 20 * MS, 128
+"""The pool sends tickets when the workers have taken about BATCH of them, but within these limits. It costs time to wake up."""
 
-AHEAD = 8
-"""As many tickets may wait as the workers have taken in this many such periods."""
+AHEAD_NS = 4 * FEED_NS_MAX
+"""As many tickets may wait as the workers take in this time, if the socket has room for them."""
 
-LOOK_S = 0.05
+LOOK_S = 0.1
 """The time between two looks at a worker's process, its time limit and its routes."""
 
 STALE_NS = SECOND
@@ -141,7 +141,10 @@ class Pool:
         self._waiting = 0
         """The number of tickets that were sent, and whose invocations have not been read."""
         self._invoked = 0
-        """The number of invocations since the last batch of tickets."""
+        """The number of invocations since `_measured_ns`."""
+        self._measured_ns = 0
+        self._gap_ns = FEED_NS_MAX
+        """The mean time between two invocations, when it was last measured."""
         self._invoked_ns = 0
         """When the pool last read an invocation."""
 
@@ -203,7 +206,9 @@ class Pool:
     def op(self, ctx: Context) -> Step | None:
         self._read_events()
         self._raise_failure()
-        wanted, self._invoked = max(2 * len(self._workers), AHEAD * self._invoked), 0
+        if self._invoked >= BATCH or ctx.time >= self._measured_ns + FEED_NS_MAX:
+            self._gap_ns = max(1, (ctx.time - self._measured_ns) // max(1, self._invoked))
+            self._measured_ns, self._invoked = ctx.time, 0
         window, is_held = self._find_window(), self._is_held()
         if ctx.time > self._invoked_ns + STALE_NS:
             self._take_back()
@@ -212,14 +217,18 @@ class Pool:
             self._take_back()
         if not self._waiting:
             self._window = window
-        if not is_held and window == self._window and not self._send_tickets(ctx, wanted):
+        if (
+            window != self._window
+        ):  # a worker has taken a ticket of the old window, and has not invoked it yet
+            return Pending(ctx.time + FEED_NS_MIN, steady=True), self
+        if not is_held and not self._send_tickets(ctx, max(2 * len(self._workers), AHEAD_NS // self._gap_ns)):
             return None
-        return Pending(ctx.time + FEED_NS, steady=True), self
+        return Pending(ctx.time + min(max(FEED_NS_MIN, BATCH * self._gap_ns), FEED_NS_MAX), steady=True), self
 
     def _send_tickets(self, ctx: Context, wanted: int) -> bool:
         """Sends the operations that are due, until `wanted` tickets wait. Returns False if the generator has ended."""
         # The generator sees the time at which each operation was due, so that batches do not lower its rate.
-        self._generator_ns = max(self._generator_ns, ctx.time - AHEAD * FEED_NS)
+        self._generator_ns = max(self._generator_ns, ctx.time - AHEAD_NS)
         while self._waiting < wanted:
             step = self._operations.op(Context(self._generator_ns, bit(0), 0, self._asked, ctx.draw))
             if step is None:
@@ -348,8 +357,10 @@ class Pool:
             if routes != (routes := self._find_routes(worker)):
                 process.send(routes)
             now_ns = self._now_ns()
-            self._read_events()
-            is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - 2 * LOOK_S
+            if now_ns > worker.heard_ns + 2 * FEED_NS_MAX:
+                self._read_events()
+            # Allow a moment more, because many drivers have the same time limit, and keep the process alive.
+            is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - LOOK_S
             if is_late and self._recorder.depth(worker.process):
                 reason = reason or f"TimeoutError: no answer in {timeout_seconds:g} s"
             elif now_ns > self._end_ns:

@@ -21,8 +21,8 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff
 from sunder.harness.core.transport import Transport
-from sunder.harness.core.workers.messages import CONNECTING, ERROR, LEARNED, MISTAKE, PIECE, Job, Routes
-from sunder.history.generator import Ask
+from sunder.harness.core.workers.messages import CONNECTING, ERROR, LEARNED, MISTAKE, PIECE, STOP, Job, Routes
+from sunder.history.generator import MS, Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS
 from sunder.workloads.invoker import Invoker
@@ -30,6 +30,9 @@ from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Workload
 
 TICKET_BYTES_MAX = 64 * 1024
+
+REPORT_NS = 100 * MS
+"""The minimum time between two notes about what a worker has learned."""
 
 PIECE_BYTES = PIPE_BUF * 2 // 3 - 100
 """A piece of this size fits into one atomic write, with its envelope and in Base64."""
@@ -75,7 +78,8 @@ class _Outbox:
         self._waiting: list[Op] = []
 
     def invoke(self, op: Op) -> Op:
-        self.complete(op)
+        force_setattr(op, "time", time.monotonic_ns() - self._zero_ns)
+        self._waiting.append(op)
         self.flush()
         return op
 
@@ -119,14 +123,21 @@ class _Worker:
         self.latest_routes: Routes = job.routes
         self._routes = job.routes
         """The routes of the current operation. They stay the same, so that its request goes to the recorded node."""
-        self._reported = (0, len(job.understood))
+        self._reported: object = None
 
     async def run(self) -> None:
         job, outbox, backoff = self._job, self.outbox, Backoff()
         sockets.begin(job.routes.nodes)
         recorder, decode = cast("Any", outbox), msgspec.msgpack.Decoder(Ask).decode
         process, invoker = job.process, self._make_invoker(job.process)
-        while ticket := await self._take_ticket():
+        report_ns = 0
+        while True:
+            try:
+                ticket = self._tickets.recv(TICKET_BYTES_MAX, socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                ticket = await self._await_ticket()
+            if ticket == STOP:
+                break
             ask, self._routes = decode(ticket), self.latest_routes
             op = invoker.prepare(Op(process, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
             done = await invoker.invoke(outbox.invoke(op), recorder)
@@ -135,25 +146,30 @@ class _Worker:
                 process += job.concurrency
                 invoker = self._make_invoker(process)
             outbox.complete(done)
-            self._report_news()
-            if rest_ns := backoff.after(done):
+            if done.time > report_ns:
+                report_ns = done.time + REPORT_NS
+                self._report_news()
+            if (done.type != "ok" or backoff.failures) and (rest_ns := backoff.after(done)):
                 outbox.flush()
                 await self._sleep(rest_ns / 1e9)
+        self._report_news()
         outbox.flush()
         invoker.close()
         await self._sleep(POLL_S * self.is_async)  # an `async` method `close` runs in the background
 
-    async def _take_ticket(self) -> bytes:
-        while True:
-            try:
-                return self._tickets.recv(TICKET_BYTES_MAX, socket.MSG_DONTWAIT)
-            except BlockingIOError:
-                self.outbox.flush()
-            if not self.is_async:
-                return self._tickets.recv(TICKET_BYTES_MAX)
-            loop, arrived = asyncio.get_running_loop(), asyncio.Event()
-            loop.add_reader(self._tickets, arrived.set)
-            await arrived.wait()
+    async def _await_ticket(self) -> bytes:
+        self.outbox.flush()
+        if not self.is_async:
+            return self._tickets.recv(TICKET_BYTES_MAX)
+        loop, arrived = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._tickets, arrived.set)
+        try:
+            while True:
+                await arrived.wait()
+                arrived.clear()
+                with contextlib.suppress(BlockingIOError):  # another worker was quicker
+                    return self._tickets.recv(TICKET_BYTES_MAX, socket.MSG_DONTWAIT)
+        finally:
             loop.remove_reader(self._tickets)
 
     async def _sleep(self, seconds: float) -> None:
@@ -194,10 +210,10 @@ class _Worker:
         self.outbox.note(CONNECTING, is_connecting)
 
     def _report_news(self) -> None:
-        state = sockets.count_changes(), len(self._job.understood)
-        if state != self._reported:
-            self._reported = state
-            self.outbox.note(LEARNED, (self._job.understood, *sockets.report()))
+        news = ({*self._job.understood}, *sockets.report())
+        if news != self._reported:
+            self._reported = news
+            self.outbox.note(LEARNED, news)
 
 
 class _Connection(DriverConnection):

@@ -59,9 +59,7 @@ class RunData:
     @property
     def phases(self) -> list[tuple[str, int, int]]:
         """The name of each phase, and its start and end in microseconds. Histories of other tools have no phases."""
-        begun = [
-            (name, self.history.event(line).time // 1_000) for name, line in self.history.phases.items()
-        ]
+        begun = [(name, self.history.event(line).time // 1_000) for name, line in self.history.phases.items()]
         ends = [*(at for _, at in begun[1:]), self.last_ns // 1_000]
         return [(name, at, end) for (name, at), end in zip(begun, ends, strict=False)]
 

@@ -14,6 +14,7 @@ import dis
 import gc
 import inspect
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -150,7 +151,9 @@ class _Copy(Process):
             self._pipe.send((message, names.list_known()))
 
     def has_ended(self) -> bool:
-        return self._pipe.poll()  # a worker never writes here, so this is the end of the file
+        poll = select.poll()
+        poll.register(self._pipe, select.POLLIN)
+        return bool(poll.poll(0))  # a worker never writes here, so this is the end of the file
 
     def kill(self) -> None:
         signal_group(self.pid, signal.SIGKILL)
