@@ -12,7 +12,9 @@ import random
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).parents[2]
 sys.path[1:1] = [str(ROOT)]
@@ -28,16 +30,16 @@ measured: dict[str, float] = {}
 
 
 class Client(sunder.Client):
-    def open(self, node):
+    def open(self, node: sunder.Node) -> None:
         self.db = redis.Redis(node.address, node.port)
 
-    def read(self, key):
+    def read(self, key: str) -> Any:
         return self.db.get(key)
 
-    def write(self, key, value):
+    def write(self, key: str, value: int) -> None:
         self.db.set(key, value)
 
-    def delete(self, key):
+    def delete(self, key: str) -> None:
         self.db.delete(key)
 
 
@@ -45,10 +47,10 @@ class OneRedis(sunder.Database):
     packages = ("redis-server",)
     port = 6379
 
-    def command(self, node, nodes):
+    def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str:
         return "exec redis-server --protected-mode no --save ''"
 
-    def set_up(self, cluster):
+    def set_up(self, cluster: sunder.Cluster) -> None:
         measured["bare"] = measure_bare_loop(cluster.connect().db)
         measured["began"] = time.perf_counter()
 

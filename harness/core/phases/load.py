@@ -58,11 +58,15 @@ class Load:
         self._faults_end_ns = test.time_ns + (0 if self._is_unhurried else LATE_NS)
         launcher, self._obstacle = choose_launcher(test)
         windows = session.windows
-        self._pool = launcher and Pool(
-            session,
-            launcher,
-            lambda: windows and windows.current(),
-            lambda: windows is not None and test.rate == math.inf and windows.is_judge_behind(),
+        self._pool = (
+            Pool(
+                session,
+                launcher,
+                lambda: windows and windows.current(),
+                lambda: windows is not None and test.rate == math.inf and windows.is_judge_behind(),
+            )
+            if launcher
+            else None
         )
         self._interpreter = Interpreter(
             session.world,

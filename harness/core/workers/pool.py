@@ -22,7 +22,6 @@ import time
 from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import reduce
 
 import msgspec
 
@@ -77,7 +76,9 @@ def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
 def _find_obstacle(test: Test) -> str:
     client, parts = test.database.client_type(), parts_of(test.workload)
     module = sys.modules.get(client.__module__)
-    found = reduce(lambda owner, name: getattr(owner, name, None), client.__qualname__.split("."), module)
+    found: object = module
+    for name in client.__qualname__.split("."):
+        found = getattr(found, name, None)
     is_importable = found is client and client.__module__ != "__main__" and hasattr(module, "__file__")
     obstacles = {
         "the run has faults on clients": "client" in test.families,
