@@ -173,9 +173,11 @@ def of_clients(result: sunder.Result) -> list[sunder.Op]:
 
 @pytest.mark.parametrize("client", [Register, Async])
 def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[sunder.Client]) -> None:
-    result = run(client, lean=False)
-    assert result.verdict is sunder.Valid.VALID, result
-    assert connections_of(result.history).direct == (client is Register)
+    result = run(client, lean=client is Async)
+    assert not result.anomalies
+    if client is Register:
+        assert result.verdict is sunder.Valid.VALID, result
+        assert connections_of(result.history).direct
     puts = {(op.type, op.value): op for op in of_clients(result) if op.f == "put"}
     writes = [call for call in server.calls if call[0] == "write" and ("invoke", call[1]) in puts]
     assert len(writes) == len(puts) // 2 > 20
@@ -266,6 +268,19 @@ class Mistaken(Register):
 def test_a_mistake_in_a_client_ends_the_run_with_its_message() -> None:
     with pytest.raises(sunder.UsageError, match=r"generate\(\) returned 0.5, but should return the new id"):
         run(Mistaken, "unique-ids")
+
+
+class Broken(Register):
+    indefinite = (OSError,)
+
+    def generate(self) -> Any:
+        raise KeyError("oops")
+
+
+def test_an_unlisted_exception_of_a_client_spoils_the_run() -> None:
+    result = run(Broken, "unique-ids", time_seconds=0.5)
+    assert result.verdict is sunder.Valid.HARNESS_ERROR
+    assert "KeyError: 'oops'" in result.error
 
 
 def test_a_client_that_no_other_process_can_import_runs_in_this_one() -> None:

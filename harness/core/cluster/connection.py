@@ -39,6 +39,8 @@ EMPTY_AT_FIRST = frozenset(
 errors."""
 
 
+NO_LEADER = f"{NO_CONNECTION}: no node says that it leads"
+
 POLL_S = 0.05
 CLOSE_S = 1.0
 
@@ -440,7 +442,7 @@ class DriverConnection:
                     await asyncio.sleep(POLL_S)
                 return node
         except TimeoutError:
-            raise Definite(f"{NO_CONNECTION}: no node says that it leads") from None
+            raise Definite(NO_LEADER) from None
 
     async def _run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         if inspect.iscoroutinefunction(function):

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import inspect
+import math
 import os
 import socket
 import threading
@@ -18,18 +19,22 @@ from msgspec.structs import force_setattr
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.connection import POLL_S, DriverConnection
+from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff
 from sunder.harness.core.transport import Transport
 from sunder.harness.core.workers.messages import CONNECTING, ERROR, LEARNED, MISTAKE, PIECE, STOP, Job, Routes
 from sunder.history.generator import MS, Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS
+from sunder.workloads.connection import Definite
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Workload
 
 TICKET_BYTES_MAX = 64 * 1024
+
+NICENESS = 5
+"""Workers use all processor time that they can get. The database and the injection of faults must come first."""
 
 REPORT_NS = 100 * MS
 """The minimum time between two notes about what a worker has learned."""
@@ -47,6 +52,7 @@ def work(
     make_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
     """Runs a worker until it takes the ticket STOP. `receive` waits for the pool's next message."""
+    os.nice(NICENESS)
     worker = _Worker(client, receive(), socket.socket(fileno=tickets), events, connect)
 
     def follow_routes() -> None:
@@ -236,7 +242,10 @@ class _InlineConnection(_Connection):
         return function(*arguments, **keywords)
 
     async def _await_node(self) -> Node:
+        end = time.monotonic() + (self._kind.timeout_seconds or math.inf)
         while (node := self._choose(self._connected)) is None:
+            if time.monotonic() > end:
+                raise Definite(NO_LEADER)
             time.sleep(POLL_S)
         return node
 
