@@ -30,7 +30,7 @@ from xxhash import xxh3_64_intdigest
 
 from sunder.checkers import registry
 from sunder.checkers.obligations import Decision, checker_of, decide
-from sunder.checkers.verdict import ANOMALIES_MAX, LOST, Valid, Verdict, reason_of
+from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.outline import Outline
 from sunder.harness.judging.verdicts import Judged
@@ -62,6 +62,9 @@ BEHIND_MAX = 8
 
 EXPLAINED_MAX = 3
 """This many invalid windows get final reads, and the report shows the operations around this many anomalies."""
+
+JOINED_MAX = 4
+"""The verdict shows an anomaly of this many further windows, and of the last invalid one."""
 
 AROUND_EVENTS = 1_000
 FAULTS_BEFORE, FAULTS_AFTER = 30, 100
@@ -514,10 +517,9 @@ def _join(first: Verdict, others: Sequence[Verdict], evidence: dict[str, Any]) -
     if not others:
         return replace(first, evidence=first.evidence | evidence)
     kinds = sum((Counter[str](each.evidence.get("kinds")) for each in (first, *others)), Counter[str]())
-    later = sorted((a for each in others for a in each.anomalies), key=lambda a: a.kind not in LOST)
     # Each further window costs the report a read from the file, so few of them are shown.
-    new_kinds = {a.kind: a for a in reversed(later) if all(a.kind != b.kind for b in first.anomalies)}
-    shown = (*first.anomalies, *new_kinds.values())
+    later = [*others[:JOINED_MAX], *others[JOINED_MAX:][-1:]]
+    shown = (*first.anomalies, *(each.anomalies[0] for each in later if each.anomalies))
     more = sum(len(each.anomalies) + each.more for each in (first, *others)) - len(shown)
     evidence = evidence | {"kinds": dict(kinds), "invalid_windows": len(others) + 1}
     return replace(first, anomalies=shown, more=more, reason=reason_of(shown, more), evidence=evidence)
