@@ -72,7 +72,9 @@ class Run:
                 self.step(random.choice(keys) if random.random() < 0.03 else keys[-1])
             while self.running and random.random() < 0.9:
                 self.step([])
-            for audited in [window] * (random.random() < 0.9) + [random.randint(0, window)] * random.randint(0, 1):
+            for audited in [window] * (random.random() < 0.9) + [random.randint(0, window)] * random.randint(
+                0, 1
+            ):
                 for key in keys[audited]:
                     self.read(f"{AUDITOR}{self.count}", key, {})
                 recorder.observe(AUDITED, audited)
@@ -126,13 +128,18 @@ class Run:
         if self.is_down or (op.f == "cas" and self.states[op.key][-1][-1:] != (op.value[0],)):
             return op.complete_as("fail", op.value, error="refused")
         if op.f == "txn":
-            steps = [(f, key, [*self.look(key)] if f == "r" else self.add(key, value)) for f, key, value in op.value]
+            steps = [
+                (f, key, [*self.look(key)] if f == "r" else self.add(key, value))
+                for f, key, value in op.value
+            ]
             return op.complete_as("ok", steps)
         if op.value is not None:
             self.add(op.key, op.value[1] if op.f == "cas" else op.value)
             return op.complete_as("ok", op.value)
         state = self.look(op.key)
-        return op.complete_as("ok", {"set": [*state], "counter": sum(state)}.get(self.workload, [*state[-1:]]))
+        return op.complete_as(
+            "ok", {"set": [*state], "counter": sum(state)}.get(self.workload, [*state[-1:]])
+        )
 
     def add(self, key: str, value: int) -> int:
         if self.random.random() >= self.wrong:
@@ -142,7 +149,11 @@ class Run:
     def look(self, key: str) -> tuple[int, ...]:
         if self.random.random() < self.wrong / 10:
             return (*self.states[key][-1], 10**6)
-        return self.random.choice(self.states[key]) if self.random.random() < 2 * self.wrong else self.states[key][-1]
+        return (
+            self.random.choice(self.states[key])
+            if self.random.random() < 2 * self.wrong
+            else self.states[key][-1]
+        )
 
 
 def compare(seed: int, folder: Path) -> tuple[str, str, str]:

@@ -89,7 +89,7 @@ def can_judge_windows(checker: str) -> bool:
 
 
 class _Window:
-    __slots__ = ("answers", "events", "is_tested", "number", "places", "running", "verdicts")
+    __slots__ = ("answers", "events", "had_companions", "number", "places", "running", "verdicts")
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -101,7 +101,7 @@ class _Window:
         self.answers = array("Q")
         self.verdicts: dict[str, Verdict] = {}
         """Only those that are not valid."""
-        self.is_tested = False
+        self.had_companions = False
 
     def is_invalid(self, checker: str) -> bool:
         return checker in self.verdicts and self.verdicts[checker].valid is Valid.INVALID
@@ -139,7 +139,8 @@ class WindowJudge:
         self._after_heal: list[Op] | None = None
         self._companions: dict[str, Sequence[Op]] = {}
         """For each checker, the smallest window that was valid."""
-        self._tested = Counter[str]()
+        self._examples: dict[str, Verdict] = {}
+        """For each checker, a valid verdict."""
         self._invalid: list[_Window] = []
         self._announced: set[str] = set()
         self._changed: set[str] = set()
@@ -170,8 +171,9 @@ class WindowJudge:
         return [*keys]
 
     def recall_latest(self) -> History:
-        """Returns the last windows."""
-        return Excerpt(self._header, [*self._phases, *self._fetch_latest()])
+        """Returns the last windows, if `lost_writes` is judged. The recovery then waits for their writes."""
+        events = self._fetch_latest() if "lost_writes" in self._checkers else []
+        return Excerpt(self._header, [*self._phases, *events])
 
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
         """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
@@ -180,17 +182,16 @@ class WindowJudge:
         self._add(self._stream.read_unfinished_line())
         unfinished = [Operation(stack[0]) for _, stack in self._running.values()]
         self._outline.add_operations([op for op in unfinished if not is_auditor(op.process)])
-        latest = self._fetch_latest()
+        needed = verdicts.select_needed_checkers(outline := self._outline.excerpt())
+        names = [name for name in needed if name in ON_LAST_WINDOWS]
+        latest = self._fetch_latest() if names else []
         for window in [*self._open.values()]:
             self._judge(window)
         for window in self._windows.values():
-            if not window.is_tested and window.verdicts.keys() & self._companions.keys():
+            if not window.had_companions and window.verdicts.keys() & self._companions.keys():
                 self._check(window, self._fetch(window))  # there was no valid window to compare it with
         known = {name: self._sum_up(name) for name in self._checkers}
-        outline = self._outline.excerpt()
-        needed = verdicts.select_needed_checkers(outline)
         observations = _restrict(self._outline.list_observations(), _keys_in(latest))
-        names = [name for name in needed if name in ON_LAST_WINDOWS]
         for verdict in registry.check_all(Excerpt(self._header, [*observations, *latest]), names):
             known[verdict.checker] = verdict
         others = [name for name in needed if name in registry.OF_EVERY_SYSTEM]
@@ -309,11 +310,11 @@ class WindowJudge:
             for part, own in ((history, [n for n in self._checkers if n not in names]), (ended, names))
             for verdict in (registry.check_all(part, own, witnesses=False) if own else ())
         }
-        was_tested, window.verdicts = window.is_tested, {}
-        window.is_tested = self._companions.keys() >= {*self._checkers}
+        window.verdicts = {}
+        window.had_companions = self._companions.keys() >= {*self._checkers}
         for name, (verdict, part) in found.items():
             if verdict.valid is Valid.VALID:
-                self._tested[name] += not (window.places or was_tested)
+                self._examples[name] = verdict
                 if name not in self._companions or len(part.events) < len(self._companions[name]):
                     self._companions[name] = part.events
             elif verdict.valid is not Valid.UNKNOWN or not self._is_only_idle(name, part):
@@ -375,7 +376,7 @@ class WindowJudge:
             _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
             others = f" (and {len(found) - 1:,} more windows)" if found[1:] else ""
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
-        example = registry.run_checker(checker, Excerpt(self._header, self._companions.get(checker, ())))
+        example = self._examples.get(checker) or registry.run_checker(checker, History(self._header, ()))
         summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
         across = [f"{checker} across the borders of windows"] * (checker in ACROSS_KEYS and windows > 1)
         not_judged = "; ".join(filter(None, [example.not_judged, *across]))
