@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Annotated
 
 import msgspec
@@ -118,6 +119,7 @@ Gauges = Mapping[str, tuple[str, float | Mapping[str, float]]]
 """For each gauge, its help text and its value. If the gauge has labels, the value maps the labels to numbers."""
 
 
+@lru_cache(1_024, typed=True)
 def labels(**labels: object) -> str:
     """Returns labels in Prometheus' text format.
 

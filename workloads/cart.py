@@ -27,7 +27,7 @@ class Cart(body.Body, frozen=True):
     removed: list[int]
 
     def items(self) -> list[int]:
-        return sorted(set(self.added) - set(self.removed))
+        return sorted(set(self.added).difference(self.removed))
 
 
 def merge(read: Read) -> Cart:
@@ -65,7 +65,7 @@ class _Invoker(StoreInvoker):
             return op.complete_as("ok", cart.items())
         if op.f == "add":
             added = [*added, op.value]
-        elif op.value in cart.items():
+        elif op.value in added and op.value not in removed:
             removed = [*removed, op.value]
             observed["observed"] = True
         else:

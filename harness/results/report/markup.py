@@ -25,6 +25,8 @@ def printable(text: str) -> str:
     >>> printable("a\x1b[31m")
     'a\\x1b[31m'
     """
+    if text.isprintable():
+        return text
     return _HOSTILE.sub(lambda m: m.group().encode("unicode_escape").decode(), text)
 
 

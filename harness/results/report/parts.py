@@ -188,6 +188,8 @@ def all_printable(value: Any) -> Any:
         # Skip columns of integers, which may be long.
         case list() if set(map(type, cast("list[Any]", value))) == {int}:
             return cast("list[int]", value)
+        case list() if set(map(type, cast("list[Any]", value))) == {str}:
+            return [*map(printable, cast("list[str]", value))]
         case list() | tuple():
             return [all_printable(item) for item in cast("list[Any]", value)]
         case dict():

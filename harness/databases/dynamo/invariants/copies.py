@@ -66,8 +66,10 @@ class Copies:
         node = self.nodes.get(name)
         if node is None:
             return False
+        if self.has(name, key, record):
+            return True
         hinted = node.hints.record(key)
-        return self.has(name, key, record) or (hinted is not None and not missing(node, key, hinted, record))
+        return hinted is not None and not missing(node, key, hinted, record)
 
     def describe_key(self, key: bytes) -> dict[str, str]:
         """Describes what each node has stored for a key."""

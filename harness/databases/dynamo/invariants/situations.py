@@ -6,6 +6,7 @@ Many bugs need two unusual things at once, such as a log merge during a membersh
 
 from collections.abc import Mapping
 from itertools import combinations
+from operator import attrgetter
 from typing import cast
 
 from sunder.harness.common.wallclock import TRUE
@@ -42,6 +43,9 @@ SITUATIONS = (*EVENTS.values(), *(f"{one} and {other}" for one, other in combina
 """The situations that a nightly campaign should reach at least once: each event, and each pair of conditions."""
 
 
+_IMPAIRMENT, _BLOCKED = attrgetter("impairment"), attrgetter("blocked")
+
+
 class Situations:
     """Records the situations of one run."""
 
@@ -61,8 +65,8 @@ class Situations:
                 node.ring.state.change is not None,
                 bool(node.config.buckets),
                 MERGE in machine.platter.names,
-                any(link.impairment is not None for link in links),
-                any(link.blocked for link in links),
+                any(map(_IMPAIRMENT, links)),
+                any(map(_BLOCKED, links)),
                 machine.deviation is not TRUE,
             )
         )
