@@ -12,12 +12,9 @@ from sunder.workloads.pass_through import workload
 from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
-FIRST_OPERATIONS = 3_200
-"""The number of operations on the first carts. At the default rate, these last for half a minute."""
-
-OPERATIONS_PER_CART = 200
-LIFETIME_MIN = 1_000
-"""Later carts get about OPERATIONS_PER_CART operations each, and at least LIFETIME_MIN together."""
+OPERATIONS_PER_CART = 80
+LIFETIME_MIN = 400
+"""If carts retire, each gets about OPERATIONS_PER_CART operations, and all together at least LIFETIME_MIN."""
 
 
 class Cart(body.Body, frozen=True):
@@ -45,15 +42,14 @@ def carts(options: Options) -> list[str]:
 def _generation(i: int, options: Options) -> tuple[str, int]:
     """Returns the suffix of the carts that an operation uses, and the number of the first operation on these carts.
 
-    A cart keeps every tag, so each operation costs more than the one before. Therefore clients move on to new carts.
+    A cart keeps every tag, so each operation costs more than the one before. Therefore clients of a long run move on to
+    new carts.
 
-    >>> [_generation(i, Options()) for i in (3_199, 3_200, 4_250)]
-    [('', 0), ('-1', 3200), ('-2', 4200)]
+    >>> [_generation(i, Options(retires_keys=True)) for i in (399, 400, 850)]
+    [('', 0), ('-1', 400), ('-2', 800)]
     """
-    if i < FIRST_OPERATIONS or not options.retires_keys:
-        return "", 0
-    earlier, age = divmod(i - FIRST_OPERATIONS, max(LIFETIME_MIN, OPERATIONS_PER_CART * (options.keys // 2)))
-    return f"-{earlier + 1}", i - age
+    earlier, age = divmod(i, max(LIFETIME_MIN, OPERATIONS_PER_CART * (options.keys // 2)))
+    return (f"-{earlier}", i - age) if earlier and options.retires_keys else ("", 0)
 
 
 class _Invoker(StoreInvoker):

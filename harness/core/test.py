@@ -24,6 +24,9 @@ from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads import API, TEMPLATE
 from sunder.workloads.workload import Options, Workload
 
+SAME_KEYS_SECONDS_MAX = 30
+"""In a longer run, clients retire keys whose values keep growing."""
+
 
 class Script(Protocol):
     """Faults at times that the user has chosen."""
@@ -178,6 +181,7 @@ class Test:
             rate=self.rate,
             n=replicas,
             hold_seconds=self.hold_seconds,
+            retires_keys=self.time_seconds > SAME_KEYS_SECONDS_MAX,
             streams=streams,
             signatures=find_signatures(client) if self.workload.name == API.name else (),
             streams_deletes=streams and has_method(client, "delete"),

@@ -121,7 +121,10 @@ def final_keys(session: Session) -> list[str]:
         return session.windows.final_keys or usual
     has_transactions = workload.final_f == "txn"
     chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
-    if not (has_transactions or chooses_keys or (isinstance(workload, Declared) and workload.retires_keys)):
+    retires_keys = (
+        isinstance(workload, Declared) and workload.retires_keys and test.workload_options.retires_keys
+    )
+    if not (has_transactions or chooses_keys or retires_keys):
         return usual
     # Clients may have used new keys, so look for them in the history.
     events = [op for op in read_journal(session.journal.bytes()).events if op.f in workload.operations]
