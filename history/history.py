@@ -147,7 +147,7 @@ class History:
         """The clients' operations of the whole run at a coarse grain. Nested operations are left out."""
         timeline = Timeline()
         with suppress(compiled.NoColumns):
-            if self.suits_kernels:
+            if self.suits_kernels and "client" not in vars(self):
                 timeline.extend_by_columns(self.columns)
                 return timeline
         timeline.extend(o for o in self.client if o.parent is None)

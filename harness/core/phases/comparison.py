@@ -121,9 +121,9 @@ def final_keys(session: Session) -> list[str]:
         return session.windows.final_keys or usual
     has_transactions = workload.final_f == "txn"
     chooses_keys = callable(session.cluster.client.load) or needs_short_lived_keys(session.database, workload)
-    retires_keys = (
-        isinstance(workload, Declared) and workload.retires_keys and test.workload_options.retires_keys
-    )
+    # A schedule may come from a longer run.
+    is_long = test.workload_options.retires_keys or test.schedule is not None
+    retires_keys = is_long and isinstance(workload, Declared) and workload.retires_keys
     if not (has_transactions or chooses_keys or retires_keys):
         return usual
     # Clients may have used new keys, so look for them in the history.

@@ -16,6 +16,7 @@ from sunder.history.columns import Columns
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
 from sunder.history.op import Process
+from sunder.history.stored import Stored
 
 Ints = NDArray[np.int64]
 
@@ -70,7 +71,7 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
 
 def read_client_operations(history: History) -> ClientOperations:
     """Reads the client operations of a history. Raises Malformed if invocations and completions do not match."""
-    if history.suits_kernels:
+    if history.suits_kernels and (history.large or isinstance(history, Stored)):
         try:
             return of_columns(history, history.columns)
         except NoColumns:
