@@ -71,8 +71,8 @@ class Client:
     A client may instead have one method `perform(f, key, value)` for all workloads except `register` and `set`. It gets
     each operation as the history has it, and returns the value of its completion. The database must then list `workloads`.
 
-    Plain methods run in a separate thread, `async` methods on the event loop. At high rates, each client has a process of
-    its own, so clients must share nothing but the database.
+    Plain methods run in a separate thread, `async` methods on the event loop. At high rates, clients run in several
+    processes, so they must share nothing but the database.
 
     If a method raises an exception that
     `definite` lists, the operation certainly had no effect. After any other exception, the operation may have happened,

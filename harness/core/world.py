@@ -268,7 +268,7 @@ class RunningWorld(Protocol):
 
 
 class WorkerProcess(Protocol):
-    """The process of a client at high rates (core/workers/pool.py)."""
+    """A process that runs clients at high rates (core/workers/pool.py)."""
 
     def send(self, message: object) -> None:
         """Does nothing if the process has ended."""

@@ -1,8 +1,9 @@
-"""At `--rate max`, clients make no pauses. On real nodes, each of them runs in a process of its own."""
+"""At `--rate max`, clients make no pauses. On real nodes, they run in several processes."""
 
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import json
 import math
 import os
@@ -190,7 +191,7 @@ def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[
         assert invoked < puts["ok", value].index
     assert all(a.time <= b.time for a, b in pairwise(result.history.events))
     pids = {pid for _, _, pid, _ in writes} - {os.getpid()}
-    assert len(pids) == 4
+    assert len(pids) >= 2
     assert not any(Path(f"/proc/{pid}/fd/0").exists() for pid in pids)
 
 
@@ -208,43 +209,68 @@ def test_a_stale_read_is_found() -> None:
     assert "linearizab" in str(result)
 
 
-class Unreliable(Register):
-    """Client 0 hangs in a write, client 1 dies in one, client 2 hangs in a read, and client 3 while it connects."""
+class Hanging(Register):
+    """Client 0 hangs in a write, client 1 in a read, and client 2 while it connects. Each of them wakes up again."""
 
-    timeout_seconds = 0.5
+    timeout_seconds = 0.3
 
     def open(self, node: sunder.Node) -> None:
-        time.sleep(1000 * (self.number == 3))
+        time.sleep(1.0 * (self.number == 2))
         super().open(node)
 
     def read(self, key: str) -> Any:
-        time.sleep(1000 * (self.number == 2))
+        time.sleep(1.0 * (self.number == 1))
         return super().read(key)
 
     def write(self, key: str, value: Any) -> None:
+        time.sleep(1.0 * (self.number == 0))
         super().write(key, value)
-        if self.number == 1:
-            os.kill(os.getpid(), signal.SIGKILL)
-        time.sleep(1000 * (self.number == 0))
 
 
-def test_clients_that_hang_or_die_are_replaced() -> None:
-    result = run(Unreliable, concurrency=5, time_seconds=3)
+def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]]:
+    """Returns the kinds of completions of each of four clients. Checks that the history has every write."""
     assert not result.anomalies and result.verdict is not sunder.Valid.HARNESS_ERROR, result
     events = of_clients(result)
-    outcomes = {(int(op.process) % 5, op.f, op.type, op.error) for op in events}
-    late = "TimeoutError: no answer in 0.5 s"
-    assert outcomes >= {
-        (0, "put", "info", late),
-        (1, "put", "info", "the process of the client has died"),
-        (2, "get", "fail", late),
+    done = [op for op in events if op.type != "invoke"]
+    assert len(done) * 2 == len(events)
+    possible = {op.value for op in done if op.f == "put" and op.type != "fail"}
+    assert {value for f, value, pid, _ in server.calls if f == "write" and pid != os.getpid()} <= possible
+    return {(int(op.process) % 4, op.f, op.type, op.error) for op in done}
+
+
+def test_clients_that_hang_are_replaced_and_do_nothing_unrecorded() -> None:
+    result, late = run(Hanging, time_seconds=2.5), "TimeoutError: no answer in 0.3 s"
+    assert list_outcomes(result) >= {(0, "put", "info", late), (1, "get", "fail", late)}
+    assert (2, "fail", f"no connection: {late}") in {
+        (n, kind, why) for n, _, kind, why in list_outcomes(result)
     }
-    assert {each[2:] for each in outcomes if each[0] == 3} == {
-        ("invoke", None),
-        ("fail", f"no connection: {late}"),
+    assert {4, 5, 6} <= {op.process for op in of_clients(result)}
+
+
+class Dying(Register):
+    def write(self, key: str, value: Any) -> None:
+        super().write(key, value)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def test_a_process_that_dies_is_replaced() -> None:
+    result = run(Dying, time_seconds=2)
+    assert {each[1:] for each in list_outcomes(result)} >= {
+        ("put", "info", "the process of the client has died")
     }
-    assert Counter(op.type == "invoke" for op in events)[True] * 2 == len(events)
-    assert {5, 6, 7, 8} <= {op.process for op in events}
+    assert any(op.process not in range(4) for op in of_clients(result))
+
+
+class Stuck(Register):
+    timeout_seconds = 0.2
+
+    def write(self, key: str, value: Any) -> None:
+        ctypes.PyDLL(None).sleep(1_000)  # keeps the lock of the interpreter
+
+
+def test_a_process_that_is_stuck_is_killed() -> None:
+    outcomes = list_outcomes(run(Stuck, time_seconds=1))
+    assert ("put", "info", "TimeoutError: no answer in 0.2 s") in {each[1:] for each in outcomes}
 
 
 class Large(Register):

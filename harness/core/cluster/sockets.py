@@ -159,9 +159,10 @@ def add(direct: Iterable[bool], unsent: str) -> None:
     _traffic.unsent = _traffic.unsent or unsent
 
 
-def forget_places() -> None:
-    """Forgets the connections so far, so that a thread can serve another client."""
-    _traffic.places.clear()
+def begin_client() -> None:
+    """Says that the next connections of this thread belong to another client."""
+    _traffic.direct |= report()[0]
+    _traffic.places.pop(threading.current_thread(), None)
 
 
 def find_unreached_nodes(nodes: Iterable[Node]) -> tuple[str, ...]:

@@ -10,13 +10,15 @@ from sunder.workloads.workload import Options
 class Routes(NamedTuple):
     """Tells a worker where to send its requests. The pool sends new routes whenever they change."""
 
+    number: int
+    """The number of the worker."""
     nodes: tuple[Node, ...]
     choices: Mapping[Node | None, Node | None]
     """Maps the node to which the client is connected, or None, to the node for its next request."""
 
 
 class Job(NamedTuple):
-    """The first message to a worker."""
+    """Starts a worker."""
 
     process: int
     """The process number of its first operation."""
@@ -29,6 +31,12 @@ class Job(NamedTuple):
     zero_ns: int
     """The value of `time.monotonic_ns` when the run began."""
     routes: Routes
+
+
+class Abandon(NamedTuple):
+    """Ends a worker, although its call has not returned."""
+
+    number: int
 
 
 STOP = b""
@@ -45,6 +53,9 @@ LEARNED = "learned"
 
 PIECE = "piece"
 """The value is a piece of some lines that are too long for one atomic write. The key says whether it is the last."""
+
+ENDED = "ended"
+"""The worker will write no further event, and make no further call."""
 
 MISTAKE, ERROR = "mistake", "error"
 """The worker ends because of a UsageError, or because of another exception. The value is the message."""

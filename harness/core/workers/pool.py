@@ -1,4 +1,7 @@
-"""Runs the clients of a run in worker processes, and merges their events into the history.
+"""Runs the clients of a run in other processes, and merges their events into the history.
+
+There is one process for each core, and each client is a *worker* in one of them: a thread, or a task if it is `async`.
+A process for each client would be slower, because processes evict each other from the caches of a core.
 
 The pool takes operations from the generator, and sends them as *tickets* to one socket. Whichever worker is free takes
 the next ticket. It calls the driver directly, and writes its events to one pipe that all workers share: the invocation
@@ -8,8 +11,9 @@ Each write is atomic, so the kernel puts all events into one order. If a complet
 then the first call really returned before the second one began. No clocks have to agree for that. The pool empties
 the pipe every few milliseconds, and before the recorder takes any other event.
 
-A blocking call cannot be interrupted. So the pool kills a worker whose call takes too long, reads what it has written,
-completes its open operation, and starts another worker. The same happens if a worker dies by itself.
+A blocking call cannot be interrupted. So if it takes too long, the pool abandons its worker. The worker's process
+confirms in the pipe that the worker will do nothing more. Only then does the pool complete the open operation, and start
+another worker. If the process does not confirm, the pool kills it. The death of a process ends all of its workers.
 """
 
 import asyncio
@@ -33,7 +37,7 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.session import Session
 from sunder.harness.core.test import Test
 from sunder.harness.core.workers import messages
-from sunder.harness.core.workers.messages import Job, Routes
+from sunder.harness.core.workers.messages import Abandon, Job, Routes
 from sunder.harness.core.world import WorkerLauncher, WorkerProcess
 from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
 from sunder.history.op import NO_CONNECTION, Op
@@ -44,7 +48,9 @@ from sunder.workloads.windows import in_window
 RATE_MIN = 2_000
 """From this rate on, clients run in processes. One process cannot send much more."""
 
-WORKERS_MAX = 100
+WORKERS_MAX = 250
+"""The socket must have room for a ticket for each worker."""
+
 KEYS_MAX = 1_000
 """The limit for workloads with all keys in one operation, which must fit into a ticket."""
 
@@ -55,10 +61,13 @@ AHEAD_NS = 4 * FEED_NS_MAX
 """As many tickets may wait as the workers take in this time, if the socket has room for them."""
 
 LOOK_S = 0.1
-"""The time between two looks at a worker's process, its time limit and its routes."""
+"""The time between two looks at a process, and at the time limits and routes of its workers."""
 
 STALE_NS = SECOND
 """If no operation begins for this long, the pool takes back its tickets, and forgets those that dead workers took."""
+
+CONFIRM_NS = 2 * SECOND
+"""How long a process may take to confirm that a worker has ended."""
 
 BUFFER_BYTES = 256 * 1024
 ERRORS_MAX = 10
@@ -71,6 +80,10 @@ def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
     launcher = test.world.make_worker_launcher(test.database)
     obstacle = _find_obstacle(test) if launcher else ""
     return None if obstacle else launcher, obstacle
+
+
+def count_cores() -> int:
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
 
 def _find_obstacle(test: Test) -> str:
@@ -102,6 +115,12 @@ class _Worker:
 
     process: int
     """Its current process number in the history."""
+    routes: Routes | None = None
+    """The latest routes that it has got. None until it has started."""
+    has_ended: bool = False
+    abandoned_ns: int = NEVER
+    reason: str = "the process of the client has died"
+    """The error of its open operation, if it ends."""
     heard_ns: int = 0
     """When the pool last read one of its events. Its current call began before that."""
     is_connecting: bool = False
@@ -171,10 +190,11 @@ class Pool:
             with contextlib.suppress(OSError):  # a smaller pipe only makes workers wait
                 fcntl.fcntl(self._reading, fcntl.F_SETPIPE_SZ, BUFFER_BYTES)
         self._resources.enter_context(self._recorder.merging(self._read_events))
-        processes = await concurrently(map(self._launch, self._workers))
+        count = min(len(self._workers), max(2, count_cores()))
+        processes = await concurrently(self._launch() for _ in range(count))
         self._tasks = [
-            self._session.world.spawn(self._keep_running(*each), name="worker")
-            for each in zip(self._workers, processes, strict=True)
+            self._session.world.spawn(self._keep_running(process, self._workers[i::count]), name="workers")
+            for i, process in enumerate(processes)
         ]
 
     async def finish(self, grace_ns: int) -> None:
@@ -299,6 +319,8 @@ class Pool:
                     understood, *traffic = op.value
                     self._session.cluster.understood.update(understood)
                     sockets.add(*traffic)
+                case messages.ENDED:
+                    worker.has_ended = True
                 case messages.MISTAKE:
                     self._failure = self._failure or UsageError(op.value)
                 case _:
@@ -307,79 +329,86 @@ class Pool:
 
     # Processes
 
-    async def _launch(self, worker: _Worker) -> WorkerProcess:
-        session = self._session
-        process = await limits.in_thread(
-            None, self._launcher.start_worker, self._tickets.fileno(), self._events
-        )
+    async def _launch(self) -> WorkerProcess:
+        return await limits.in_thread(None, self._launcher.start_worker, self._tickets.fileno(), self._events)
+
+    async def _keep_running(self, process: WorkerProcess, workers: list[_Worker]) -> None:
+        """Runs these workers until the load ends. Replaces their process if it dies."""
+        try:
+            while True:
+                try:
+                    while not process.has_ended():
+                        self._supervise(process, workers)
+                        await asyncio.sleep(LOOK_S)
+                finally:
+                    process.end()
+                self._read_events()
+                for worker in workers:
+                    self._retire(worker)
+                if self._end_ns != NEVER:
+                    return
+                process = await self._launch()
+        except Exception as problem:
+            self._failure = self._failure or problem
+
+    def _supervise(self, process: WorkerProcess, workers: list[_Worker]) -> None:
+        """Starts, redirects and abandons the workers of a process. Kills it if it is stuck, or no longer needed."""
+        now_ns = self._now_ns()
+        self._read_events()
+        for worker in workers:
+            if worker.has_ended:
+                self._retire(worker)
+            if worker.routes is None and self._end_ns != NEVER:
+                continue
+            routes = self._find_routes(worker)
+            if routes != worker.routes:
+                process.send(routes if worker.routes else self._make_job(worker, routes))
+                worker.routes = routes
+            if worker.abandoned_ns == NEVER and (reason := self._explain_lateness(worker, now_ns)):
+                worker.abandoned_ns, worker.reason = now_ns, reason
+                process.send(Abandon(routes.number))
+        is_stuck = any(now_ns - CONFIRM_NS > worker.abandoned_ns for worker in workers)
+        if is_stuck or not any(worker.routes for worker in workers):
+            process.kill()
+
+    def _explain_lateness(self, worker: _Worker, now_ns: int) -> str:
+        """Returns why the pool waits no longer for a worker, or ""."""
+        timeout_seconds = self._session.cluster.client.timeout_seconds
+        # Allow a moment more, because many drivers have the same time limit, and then end the call themselves.
+        is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - LOOK_S
+        if is_late and self._recorder.depth(worker.process):
+            return f"TimeoutError: no answer in {timeout_seconds:g} s"
+        return "abandoned, because it did not complete at the end of the load" * (now_ns > self._end_ns)
+
+    def _make_job(self, worker: _Worker, routes: Routes) -> Job:
+        session, cluster = self._session, self._session.cluster
         # The smallest difference has the least delay between the two clock readings.
         zero_ns = min(-self._now_ns() + time.monotonic_ns() for _ in range(5))
-        process.send(
-            Job(
-                worker.process,
-                len(self._workers),
-                session.workload.name,
-                session.test.workload_options,
-                session.cluster.suffix,
-                session.cluster.understood,
-                zero_ns,
-                self._find_routes(worker),
-            )
+        return Job(
+            worker.process,
+            len(self._workers),
+            session.workload.name,
+            session.test.workload_options,
+            cluster.suffix,
+            cluster.understood,
+            zero_ns,
+            routes,
         )
-        return process
 
     def _find_routes(self, worker: _Worker) -> Routes:
         cluster, number = self._session.cluster, worker.process % len(self._workers)
         nodes = cluster.nodes
         _, choose = cluster.route(self._session.workload.name, nodes[number % len(nodes)].name, str(number))
-        return Routes(nodes, {each: choose(each) for each in (None, *nodes)})
+        return Routes(number, nodes, {each: choose(each) for each in (None, *nodes)})
 
-    async def _keep_running(self, worker: _Worker, process: WorkerProcess) -> None:
-        """Replaces the worker's process whenever it ends, until the run ends."""
-        try:
-            while True:
-                try:
-                    reason = await self._supervise(worker, process)
-                finally:
-                    process.end()
-                self._read_events()
-                self._complete_open(worker, reason)
-                if self._end_ns != NEVER or self._failure is not None:
-                    return
-                process = await self._launch(worker)
-        except Exception as problem:
-            self._failure = self._failure or problem
-
-    async def _supervise(self, worker: _Worker, process: WorkerProcess) -> str:
-        """Waits until the process has ended. Kills it if a call takes too long. Returns why it has ended."""
-        timeout_seconds = self._session.cluster.client.timeout_seconds
-        reason, routes = "", None
-        while not process.has_ended():
-            if routes != (routes := self._find_routes(worker)):
-                process.send(routes)
-            now_ns = self._now_ns()
-            if now_ns > worker.heard_ns + 2 * FEED_NS_MAX:
-                self._read_events()
-            # Allow a moment more, because many drivers have the same time limit, and keep the process alive.
-            is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - LOOK_S
-            if is_late and self._recorder.depth(worker.process):
-                reason = reason or f"TimeoutError: no answer in {timeout_seconds:g} s"
-            elif now_ns > self._end_ns:
-                reason = reason or "abandoned, because it did not complete in time at the end of the load"
-            if reason:
-                process.kill()
-            await asyncio.sleep(LOOK_S)
-        return reason or "the process of the client has died"
-
-    def _complete_open(self, worker: _Worker, reason: str) -> None:
+    def _retire(self, worker: _Worker) -> None:
         """Completes the operation of a worker that has ended, and gives its successor a new process number."""
         stack, errors = self._recorder.list_open(worker.process), self._session.errors
+        reason = f"{NO_CONNECTION}: {worker.reason}" if worker.is_connecting else worker.reason
         meta = {"harness_error": True} if worker.error else {}
         if worker.error:
             reason = worker.error.rpartition("\n")[2]
             errors += [f"{worker.error} in process {worker.process}"] * (len(errors) < ERRORS_MAX)
-        elif worker.is_connecting:
-            reason = f"{NO_CONNECTION}: {reason}"
         # A composite operation reads first. So if its open request has had no effect, neither has the operation.
         has_failed = stack and not worker.error and (worker.is_connecting or self._reads_only(stack[-1]))
         for op in reversed(stack):

@@ -1,4 +1,4 @@
-"""One client in a process of its own: takes tickets, performs their operations, and writes the events (see pool.py)."""
+"""A worker is one client. It takes tickets, performs their operations, and writes the events (see pool.py)."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,18 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff
 from sunder.harness.core.transport import Transport
-from sunder.harness.core.workers.messages import CONNECTING, ERROR, LEARNED, MISTAKE, PIECE, STOP, Job, Routes
+from sunder.harness.core.workers.messages import (
+    CONNECTING,
+    ENDED,
+    ERROR,
+    LEARNED,
+    MISTAKE,
+    PIECE,
+    STOP,
+    Abandon,
+    Job,
+    Routes,
+)
 from sunder.history.generator import MS, Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS
@@ -51,28 +62,37 @@ def work(
     connect: Callable[[Node], Transport],
     make_loop: Callable[[], asyncio.AbstractEventLoop],
 ) -> None:
-    """Runs a worker until it takes the ticket STOP. `receive` waits for the pool's next message."""
+    """Runs the workers of one process, until the pool is gone. `receive` waits for the pool's next message."""
     os.nice(NICENESS)
-    worker = _Worker(client, receive(), socket.socket(fileno=tickets), events, connect)
+    workers: dict[int, _Worker] = {}
+    loop = make_loop() if _is_async(client) else None
+    if loop is not None:
+        threading.Thread(target=loop.run_forever, daemon=True).start()
+    with contextlib.suppress(EOFError, OSError):
+        while True:
+            match receive():
+                case Job() as job:
+                    if not workers:
+                        sockets.begin(job.routes.nodes)
+                    worker = _Worker(client, job, socket.socket(fileno=os.dup(tickets)), events, connect)
+                    workers[job.routes.number] = worker
+                    worker.start(loop)
+                case Routes() as routes:
+                    workers[routes.number].latest_routes = routes
+                case message:
+                    assert isinstance(message, Abandon), message
+                    workers[message.number].outbox.close()
 
-    def follow_routes() -> None:
-        with contextlib.suppress(EOFError, OSError):
-            while True:
-                worker.latest_routes = receive()
 
-    threading.Thread(target=follow_routes, daemon=True).start()
-    try:
-        if worker.is_async:
-            make_loop().run_until_complete(worker.run())
-        else:
-            # Nothing suspends this coroutine. It runs without an event loop, because a driver may want to run its own.
-            threading.current_thread().name = sockets.THREAD
-            with contextlib.suppress(StopIteration):
-                worker.run().send(None)
-    except UsageError as mistake:
-        worker.outbox.note(MISTAKE, str(mistake))
-    except Exception as problem:
-        worker.outbox.note(ERROR, f"{traceback.format_exc()}{describe(problem)}")
+def _is_async(client: type[Client]) -> bool:
+    return any(
+        inspect.iscoroutinefunction(method) and method is not getattr(Client, name, None)
+        for name, method in inspect.getmembers(client)
+    )
+
+
+class _Closed(BaseException):
+    """Ends a worker whose events nobody takes. No handler for the errors of a client may catch this."""
 
 
 class _Outbox:
@@ -82,6 +102,8 @@ class _Outbox:
         self._pipe, self._name, self._zero_ns = pipe, name, zero_ns
         self._encode = msgspec.json.Encoder().encode_lines
         self._waiting: list[Op] = []
+        self._turn = threading.Lock()
+        self._is_closed = False
 
     def invoke(self, op: Op) -> Op:
         force_setattr(op, "time", time.monotonic_ns() - self._zero_ns)
@@ -99,15 +121,26 @@ class _Outbox:
         self.flush()
 
     def flush(self) -> None:
+        """Writes the waiting events. Raises _Closed after `close`, so that no unrecorded call can follow."""
         waiting, self._waiting = self._waiting, []
         lines = self._encode(waiting)
-        if len(lines) <= PIPE_BUF:
-            os.write(self._pipe, lines)
-            return
-        for start in range(0, len(lines), PIECE_BYTES):
-            end = start + PIECE_BYTES
-            piece = Op(self._name, "info", PIECE, end >= len(lines), lines[start:end])
-            os.write(self._pipe, self._encode([piece]))
+        with self._turn:
+            if self._is_closed:
+                raise _Closed
+            if len(lines) <= PIPE_BUF:
+                os.write(self._pipe, lines)
+                return
+            for start in range(0, len(lines), PIECE_BYTES):
+                end = start + PIECE_BYTES
+                piece = Op(self._name, "info", PIECE, end >= len(lines), lines[start:end])
+                os.write(self._pipe, self._encode([piece]))
+
+    def close(self) -> None:
+        """Writes the last note. Any thread may call this, and more than once."""
+        with self._turn:
+            if not self._is_closed:
+                self._is_closed = True
+                os.write(self._pipe, self._encode([Op(self._name, "info", ENDED)]))
 
 
 class _Worker:
@@ -120,20 +153,46 @@ class _Worker:
         connect: Callable[[Node], Transport],
     ) -> None:
         self._client, self._job, self._tickets, self._connect = client, job, tickets, connect
-        self._number = job.process % job.concurrency
+        self._number = job.routes.number
         self.outbox = _Outbox(events, str(self._number), job.zero_ns)
-        self.is_async = any(
-            inspect.iscoroutinefunction(method) and method is not getattr(Client, name, None)
-            for name, method in inspect.getmembers(client)
-        )
+        self._is_async = False
         self.latest_routes: Routes = job.routes
         self._routes = job.routes
         """The routes of the current operation. They stay the same, so that its request goes to the recorded node."""
         self._reported: object = None
 
-    async def run(self) -> None:
+        self._invoker: Invoker | None = None
+
+    def start(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Runs the worker on this loop. Without one, it gets a thread, in which a driver may run a loop of its own."""
+        self._is_async = loop is not None
+        if loop is not None:
+            self._running = asyncio.run_coroutine_threadsafe(self._run(), loop)
+            return
+
+        def run() -> None:
+            with contextlib.suppress(StopIteration):
+                self._run().send(None)  # nothing suspends this coroutine
+
+        threading.Thread(target=run, name=sockets.THREAD, daemon=True).start()
+
+    async def _run(self) -> None:
+        with contextlib.suppress(_Closed, BrokenPipeError), contextlib.closing(self.outbox), self._tickets:
+            try:
+                await self._perform_tickets()
+            except UsageError as mistake:
+                self.outbox.note(MISTAKE, str(mistake))
+            except Exception as problem:
+                self.outbox.note(ERROR, f"{traceback.format_exc()}{describe(problem)}")
+            finally:
+                if self._invoker is not None:
+                    self._invoker.close()
+                    await self._sleep(
+                        POLL_S * self._is_async
+                    )  # an `async` method `close` runs in the background
+
+    async def _perform_tickets(self) -> None:
         job, outbox, backoff = self._job, self.outbox, Backoff()
-        sockets.begin(job.routes.nodes)
         recorder, decode = cast("Any", outbox), msgspec.msgpack.Decoder(Ask).decode
         process, invoker = job.process, self._make_invoker(job.process)
         report_ns = 0
@@ -160,12 +219,10 @@ class _Worker:
                 await self._sleep(rest_ns / 1e9)
         self._report_news()
         outbox.flush()
-        invoker.close()
-        await self._sleep(POLL_S * self.is_async)  # an `async` method `close` runs in the background
 
     async def _await_ticket(self) -> bytes:
         self.outbox.flush()
-        if not self.is_async:
+        if not self._is_async:
             return self._tickets.recv(TICKET_BYTES_MAX)
         loop, arrived = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(self._tickets, arrived.set)
@@ -179,7 +236,7 @@ class _Worker:
             loop.remove_reader(self._tickets)
 
     async def _sleep(self, seconds: float) -> None:
-        if self.is_async:
+        if self._is_async:
             await asyncio.sleep(seconds)
         else:
             time.sleep(seconds)
@@ -188,7 +245,7 @@ class _Worker:
         job, workload = self._job, WORKLOADS[self._job.workload]
 
         def connect(part: Workload) -> Invoker:
-            connection = (_Connection if self.is_async else _InlineConnection)(
+            connection = (_Connection if self._is_async else _InlineConnection)(
                 self._client,
                 self._choose,
                 lambda name: self._connect(next(each for each in self._routes.nodes if each.name == name)),
@@ -200,7 +257,10 @@ class _Worker:
             connection.announce = self._announce
             return part.invoker(connection, process, job.options)
 
-        return SeveralInvoker(workload, connect) if isinstance(workload, Several) else connect(workload)
+        self._invoker = (
+            SeveralInvoker(workload, connect) if isinstance(workload, Several) else connect(workload)
+        )
+        return self._invoker
 
     def _choose(self, connected: Node | None) -> Node | None:
         choices = self._routes.choices
@@ -211,8 +271,7 @@ class _Worker:
 
     def _announce(self, is_connecting: bool) -> None:
         if is_connecting:
-            self._report_news()
-            sockets.forget_places()  # they belong to the previous client
+            sockets.begin_client()
         self.outbox.note(CONNECTING, is_connecting)
 
     def _report_news(self) -> None:
@@ -236,7 +295,7 @@ class _Connection(DriverConnection):
 
 
 class _InlineConnection(_Connection):
-    """Calls blocking methods in this thread, without a time limit. The pool kills the process if they take too long."""
+    """Calls blocking methods in this thread, without a time limit. The pool abandons the worker if they take too long."""
 
     async def _run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         return function(*arguments, **keywords)

@@ -3,7 +3,7 @@
 A server process loads the client's code once. For each client, it makes a copy of itself, which takes milliseconds. The
 methods of the client then run in this copy. Calls travel as pickles, because arguments may be any Python object.
 
-At high rates, such a copy is a worker instead, which performs whole operations by itself (core/workers/pool.py).
+At high rates, such a copy runs workers instead, which perform whole operations by themselves (core/workers/pool.py).
 """
 
 from __future__ import annotations
