@@ -17,7 +17,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import Job
-from sunder.harness.campaign.pool import default_workers, run_jobs
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.common.processes import count_cores
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import Mutant, top
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -90,5 +91,5 @@ def write(scores: Sequence[Score], folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with ThreadPoolExecutor(default_workers()) as threads:
+    with ThreadPoolExecutor(count_cores()) as threads:
         write([*threads.map(score, MUTANTS.values())], top())

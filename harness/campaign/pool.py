@@ -24,6 +24,7 @@ from sunder.harness.campaign.small_runs import limit_seconds
 from sunder.harness.campaign.worker import Request, may_shrink
 from sunder.harness.common import screen
 from sunder.harness.common.child import Child
+from sunder.harness.common.processes import count_cores
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.resource_limits import free_bytes
@@ -150,10 +151,6 @@ def _exit_reason(child: Child) -> str:
     return f"The worker crashed (exit code {code})."
 
 
-def default_workers() -> int:
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-
-
 def clusters_max() -> int:
     """Returns how many database clusters in containers can run at the same time, depending on the processors and the
     free memory."""
@@ -161,7 +158,7 @@ def clusters_max() -> int:
     if free is None:  # Docker Desktop gives half of the memory to its engine
         free = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
     free_mb = free >> 20
-    return max(1, min(CLUSTERS_OF_PROCESSOR * default_workers(), free_mb // CLUSTER_MB))
+    return max(1, min(CLUSTERS_OF_PROCESSOR * count_cores(), free_mb // CLUSTER_MB))
 
 
 def run_jobs(
@@ -174,7 +171,7 @@ def run_jobs(
     """
     queue = jobs if isinstance(jobs, Queue) else Queue(list(jobs))
     clusters = clusters_max() if workers is None else min(workers, clusters_max())
-    simulated = workers or default_workers()
+    simulated = workers or count_cores()
     pool = Pool(
         queue=queue,
         size=max(simulated, clusters if any(map(has_clusters, queue.worlds)) else 0),

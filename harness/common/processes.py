@@ -132,6 +132,11 @@ def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
     return {**environment, PARENT_VARIABLE: unique_id()}
 
 
+def count_cores() -> int:
+    """Returns how many cores this process may use."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
 def signal_at_parent_exit(number: signal.Signals) -> None:
     """Sends a signal to this process when its parent dies."""
     if sys.platform == "linux":

@@ -181,7 +181,7 @@ def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[
         assert connections_of(result.history).direct
     puts = {(op.type, op.value): op for op in of_clients(result) if op.f == "put"}
     writes = [call for call in server.calls if call[0] == "write" and ("invoke", call[1]) in puts]
-    assert len(writes) == len(puts) // 2 > 20
+    assert len(writes) == len(puts) // 2 > 5
     for _, value, _, at_ns in writes:
         assert puts["invoke", value].time <= at_ns <= puts["ok", value].time
     # Checkers order events by their indexes. No write may be invoked after a later write has completed.

@@ -31,6 +31,7 @@ import msgspec
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.processes import count_cores
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import has_method
 from sunder.harness.core.cluster import sockets
@@ -80,10 +81,6 @@ def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
     launcher = test.world.make_worker_launcher(test.database)
     obstacle = _find_obstacle(test) if launcher else ""
     return None if obstacle else launcher, obstacle
-
-
-def count_cores() -> int:
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
 
 def _find_obstacle(test: Test) -> str:
