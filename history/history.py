@@ -222,7 +222,14 @@ class History:
 
     def select_observations(self, f: str, stage: str | None = None) -> list[Operation]:
         """Returns the observations of the kind `f`. If `stage` is given, returns only observations from this stage."""
-        return [o for o in self.observations if o.f == f and (stage is None or o.meta.get("stage") == stage)]
+        return [o for o in self._observed.get(f, ()) if stage is None or o.meta.get("stage") == stage]
+
+    @cached_property
+    def _observed(self) -> dict[str, list[Operation]]:
+        found: dict[str, list[Operation]] = {}
+        for o in self.observations:
+            found.setdefault(o.f, []).append(o)
+        return found
 
     @cached_property
     def phases(self) -> dict[str, int]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from sys import intern
 
 import msgspec
 
@@ -12,6 +13,11 @@ from sunder.history.journal import UNDECODABLE
 
 FILE = "metrics.jsonl"
 PERIOD_NS = 500_000_000
+"""The time between two samples. In a long run, it is a multiple of this."""
+ROUNDS_MAX = 1_000
+"""The number of samples of each node in a long run."""
+LINE_BYTES_MAX = 64 << 20
+VALUES_MAX = 2_000_000
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -39,8 +45,9 @@ def parse_metrics(page: bytes) -> dict[str, float]:
     return values
 
 
-async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None]) -> None:
+async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None], planned_ns: int) -> None:
     """Samples the metrics of a node until the task is cancelled. Does nothing if the system has no metrics."""
+    period_ns = PERIOD_NS * max(1, -(-planned_ns // (ROUNDS_MAX * PERIOD_NS)))
     due_ns = world.now_ns()
     while True:
         asked_ns = world.now_ns()
@@ -50,7 +57,7 @@ async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None]
             return
         take(Sample(asked_ns, node, None if page is None else parse_metrics(page)))
         # If the answer was slow, skip the samples that were due in the meantime.
-        due_ns += PERIOD_NS * max(1, -(-(world.now_ns() - due_ns) // PERIOD_NS))
+        due_ns += period_ns * max(1, -(-(world.now_ns() - due_ns) // period_ns))
         await world.sleep(due_ns - world.now_ns())
 
 
@@ -75,12 +82,23 @@ class Writer:
         self._file.close()
 
 
-def read_samples(path: Path) -> list[Sample]:
-    """Returns the samples in a file. Ignores an incomplete last line. Raises UsageError if the file is damaged."""
-    complete, _, _ = limits.read_stored_file(path).rpartition(b"\n")
-    try:
-        return msgspec.json.Decoder(Sample).decode_lines(complete)
-    except UNDECODABLE as problem:
-        raise UsageError(
-            f"{path} is damaged ({problem}): use an undamaged copy, or delete the file"
-        ) from None
+def read_samples(path: Path, wanted: Callable[[str], bool] = bool) -> list[Sample]:
+    """Returns the samples in a file, with only the wanted series. Ignores an incomplete last line.
+    Stops after VALUES_MAX values.
+
+    Raises UsageError if the file is damaged, and OSError if it is no ordinary file.
+    """
+    decode, found, kept = msgspec.json.Decoder(Sample).decode, list[Sample](), 0
+    with limits.regular(path, follow_links=False) as file:
+        while (line := file.readline(LINE_BYTES_MAX)).endswith(b"\n") or len(line) == LINE_BYTES_MAX:
+            try:
+                sample = decode(line)
+            except UNDECODABLE as problem:
+                raise UsageError(
+                    f"{path} is damaged ({problem}): use an undamaged copy, or delete the file"
+                ) from None
+            values = sample.values and {intern(name): v for name, v in sample.values.items() if wanted(name)}
+            found.append(Sample(sample.time, sample.node, values))
+            if (kept := kept + 1 + len(values or ())) > VALUES_MAX:
+                break
+    return found

@@ -105,7 +105,8 @@ class Session:
             if self.metrics is not None:
                 sampling = [
                     self.world.spawn(
-                        samples.collect(self.world, node, self.metrics.take), name=f"metrics-{node}"
+                        samples.collect(self.world, node, self.metrics.take, self.test.time_ns),
+                        name=f"metrics-{node}",
                     )
                     for node in self.world.nodes
                 ]

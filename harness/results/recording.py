@@ -23,10 +23,12 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
+from sunder.harness.core.logs import log_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results import next_steps, output, run_folder
+from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
 from sunder.history.blocks import compress
 from sunder.history.history import History
@@ -244,7 +246,7 @@ def _unwritable(folder: Path, problem: OSError) -> UsageError:
 def write_report(
     run: run_folder.SavedRun,
     history: History,
-    logs: Mapping[str, str],
+    logs: Mapping[str, log_lines.Text],
     *,
     command: str,
     file: Path | None = None,
@@ -263,7 +265,9 @@ def write_report(
         title=run_folder.title(folder),
         command=command,
         environment=run.environment,
-        samples=samples.read_samples(folder / samples.FILE) if (folder / samples.FILE).is_file() else [],
+        samples=samples.read_samples(folder / samples.FILE, metrics.is_drawn)
+        if (folder / samples.FILE).is_file()
+        else [],
         steps=next_steps.after_run(folder, run.settings, run.plugins, failed=failed),
     )
     file = file or folder / run_files.REPORT

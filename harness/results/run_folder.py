@@ -170,6 +170,27 @@ def read_logs(folder: Path) -> dict[str, str]:
     return {path.stem: limits.read_stored_file(path).decode("utf-8", "replace") for path in logs}
 
 
+class LogFile:
+    """A node's log, which may be too long to load. Its slices count bytes. Raises OSError if it is no ordinary file."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def __len__(self) -> int:
+        return self._path.lstat().st_size
+
+    def __getitem__(self, part: slice, /) -> str:
+        first, end, _ = part.indices(len(self))
+        with limits.regular(self._path, follow_links=False) as file:
+            file.seek(first)
+            return file.read(max(0, end - first)).decode("utf-8", "replace")
+
+
+def list_logs(folder: Path) -> dict[str, LogFile]:
+    """Returns the log of each node, without reading it."""
+    return {path.stem: LogFile(path) for path in sorted((folder / run_files.NODES).glob("*.log"))}
+
+
 def repeating(saved: SavedRun) -> str:
     """Returns the command that repeats a saved run."""
     return command_of(

@@ -92,7 +92,7 @@ def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
         saved = replace(
             saved, result=judged or build_result(judge(history, saved.settings.checkers), history)
         )
-    logs = run_folder.read_logs(saved.folder)
+    logs = run_folder.list_logs(saved.folder)
     return write_report(saved, history, logs, command=run_folder.repeating(saved), file=output)
 
 

@@ -1,9 +1,10 @@
 """Reads node logs. Converts their times to times within the run, so that reports can show the right lines."""
 
 import re
-from collections.abc import Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -25,7 +26,21 @@ _OTHERS = (
 """Patterns for other times at the beginning of a log line, each with its format."""
 _LAST_MAX = 40
 
+LONG = 1 << 20
+"""Only parts of a longer log are read, with about this many characters in all."""
+_PART_MAX = 1 << 16
+_PROBE = 1 << 14
+"""How many characters are searched for a time, at each step of the search for a part."""
+
 _READY = re.compile(r"\b(listening|ready|started)\b", re.IGNORECASE)
+
+
+class Text(Protocol):
+    """A log, of which slices can be read: a string, or a file that is too long to load."""
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, part: slice, /) -> str: ...
 
 
 class Line(msgspec.Struct, frozen=True, order=True):
@@ -40,28 +55,36 @@ class Logs(msgspec.Struct, frozen=True):
     """The lines of all logs, in order of time.
 
     If `aligned` is True, the logs have wall-clock times, and the times within the run are estimates. Logs without any
-    times are not in `lines`. Instead, `untimed` has their last lines, as (node, line).
+    times are not in `lines`. Instead, `untimed` has their last lines, as (node, line). If `is_cut` is True, most lines
+    of a long log are left out.
     """
 
     lines: tuple[Line, ...] = ()
     aligned: bool = False
     untimed: tuple[tuple[str, str], ...] = ()
+    is_cut: bool = False
 
-    def between(self, start_ns: int, end_ns: int) -> list[Line]:
-        return [line for line in self.lines if start_ns <= line.at_ns <= end_ns]
+    def between(self, start_ns: int, end_ns: int) -> Sequence[Line]:
+        first = bisect_left(self.lines, start_ns, key=lambda line: line.at_ns)
+        return self.lines[first : bisect_right(self.lines, end_ns, key=lambda line: line.at_ns)]
 
 
-def read(logs: Mapping[str, str], began: int | None = None) -> Logs:
+def read(logs: Mapping[str, Text], began: int | None = None, times_ns: Sequence[int] = ()) -> Logs:
     """Reads node logs. A line without a time gets the time of the previous line.
 
     `began` is the wall-clock time in ns at which the run began. If it is not known, the run is assumed to have begun
-    when the last node was ready.
+    when the last node was ready. Of a long log, reads only the lines around `times_ns`, and the last ones.
     """
-    began = began_ns(logs) if began is None else began
+    began = (
+        began_ns({node: text[: LONG if len(text) <= LONG else _PART_MAX] for node, text in logs.items()})
+        if began is None
+        else began
+    )
     lines: list[Line] = []
     untimed: list[tuple[str, str]] = []
     for node in sorted(logs):
-        texts = logs[node].splitlines()
+        log = logs[node]
+        texts = log[:].splitlines() if len(log) <= LONG else [*_lines_around(log, began or 0, times_ns)]
         if all(moment(text) is None for text in texts):
             untimed += [(node, text.rstrip()) for text in [x for x in texts if x.strip()][-_LAST_MAX:]]
             continue
@@ -74,8 +97,33 @@ def read(logs: Mapping[str, str], began: int | None = None) -> Logs:
             if rest.strip():
                 lines.append(Line(at_ns, node, rest.removeprefix(f"{node} ").rstrip()))
     return Logs(
-        tuple(sorted(lines, key=lambda line: line.at_ns)), aligned=began is not None, untimed=tuple(untimed)
+        tuple(sorted(lines, key=lambda line: line.at_ns)),
+        aligned=began is not None,
+        untimed=tuple(untimed),
+        is_cut=any(len(log) > LONG for log in logs.values()),
     )
+
+
+def _lines_around(log: Text, began: int, times_ns: Sequence[int]) -> Iterator[str]:
+    """Yields the lines of a long log around these times, and its last lines. Assumes that its times are in order."""
+
+    def time_at(offset: int) -> float:
+        moments = filter(None, map(moment, log[offset : offset + _PROBE].splitlines()[1:-1]))
+        return next((at_ns - began * is_wall for at_ns, is_wall, _ in moments), float("inf"))
+
+    reach, done = min(_PART_MAX, LONG // (2 * len(times_ns) + 2)), 0
+    offsets = range(0, len(log), max(1, reach // 4))
+    middles = [bisect_left(offsets, at_ns, key=time_at) * offsets.step for at_ns in times_ns]
+    for middle in sorted({*middles, len(log)}):
+        first, end = max(done, middle - reach), middle + reach
+        lines = log[first:end].splitlines(keepends=True)
+        # A slice may begin and end in the middle of a line. The next one reads the last line again.
+        rest = lines.pop() if end < len(log) and lines else ""
+        if first > done:
+            timed = (i for i, line in enumerate(lines) if i and moment(line))
+            del lines[: next(timed, 1)]
+        yield from (line.rstrip("\n") for line in lines)
+        done = max(done, end - len(rest))
 
 
 def moment(line: str) -> tuple[int, bool, str] | None:

@@ -63,10 +63,17 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
     def __len__(self) -> int:
         return len(self.index)
 
-    @property
-    def top_level(self) -> NDArray[np.bool_]:
-        """Selects the operations that are not nested in another operation."""
-        return self.depth == 0
+    def take(self, rows: Ints) -> "ClientOperations":
+        """Returns only the operations at these positions."""
+
+        def part(column: Ints | Named) -> Ints | Named:
+            if not isinstance(column, Named):
+                return column[rows]
+            used, codes = np.unique(column.codes[rows], return_inverse=True)
+            return Named(codes, [column.names[code] for code in used.tolist()])
+
+        columns: dict[str, Any] = {name: part(getattr(self, name)) for name in self.__struct_fields__[:-1]}
+        return ClientOperations(**columns, operation=lambda row: self.operation(int(rows[row])))
 
 
 def read_client_operations(history: History) -> ClientOperations:
@@ -179,7 +186,7 @@ for only some operations.
 DETAILED_NEAR_MAX = 4_000
 """In a large run, a report shows the arguments and results of at most this many operations near witnesses, and of at
 most as many other operations on the keys of witnesses."""
-WORDS_MAX = 5_000
+WORDS_MAX = 20_000
 """The maximum number of different keys or errors. All further keys or errors are shown as `…`."""
 TEXT_MAX = 160
 
@@ -191,11 +198,11 @@ class Lanes(msgspec.Struct, frozen=True):
     names: tuple[str, ...]
 
 
-def lanes(rows: ClientOperations) -> Lanes:
+def lanes(rows: ClientOperations, *, is_part: bool = False) -> Lanes:
     """Assigns a lane to each process.
 
     An operation with an unknown outcome ends its process, and the worker continues under a new, higher process number.
-    The new process gets the lane of the old one.
+    The new process gets the lane of the old one. In a part of a run, that operation may be missing, so any ended lane is reused.
     """
     of: dict[Process, int] = {}
     holds: list[list[Process]] = []
@@ -210,7 +217,7 @@ def lanes(rows: ClientOperations) -> Lanes:
             holds.append([])
         holds[lane].append(process)
         of[process] = lane
-        if last in unknown:
+        if is_part or last in unknown:
             insort(idle, (last, lane))
     return Lanes(of, tuple(map(_lane_name, holds)))
 
@@ -221,13 +228,18 @@ def _lane_name(processes: list[Process]) -> str:
 
 
 def pack_operations(
-    rows: ClientOperations, windows: Iterable[tuple[int, int]], keys: Collection[str]
+    rows: ClientOperations,
+    windows: Iterable[tuple[int, int]],
+    keys: Collection[str],
+    *,
+    is_part: bool = False,
 ) -> dict[str, Any]:
     """Returns the operations as columns, with one entry for each operation.
 
     In a large run, only operations in the `windows` (in nanoseconds) or on the `keys` keep their arguments and results.
+    If the rows are a part that was selected from a long run, all keep them.
     """
-    places = lanes(rows)
+    places = lanes(rows, is_part=is_part)
     lane_of = np.fromiter((places.of.get(p, 0) for p in rows.process.names), np.int64)[rows.process.codes]
     words: dict[str, list[str | None]] = {}
     coded: dict[str, Ints] = {}
@@ -235,6 +247,10 @@ def pack_operations(
         coded[name], words[name] = _format_column(column)
     took_ns = np.where(rows.type == OPEN, 0, np.maximum(0, rows.answered_ns - rows.asked_ns))
     wanted = [i for i, word in enumerate(words["key"]) if word in keys]
+    is_detailed = is_part or len(rows) <= DETAILED_MAX
+    detailed = (
+        range(len(rows)) if is_detailed else _near(rows, np.isin(coded["key"], wanted), windows).tolist()
+    )
     return {
         "count": len(rows),
         "processes": rows.process.names,
@@ -248,16 +264,14 @@ def pack_operations(
         "start": _steps(rows.asked_ns // 1_000),
         "took": (took_ns // 1_000).tolist(),
         "line": _steps(rows.index),
-        "texts": _texts(rows, _near(rows, np.isin(coded["key"], wanted), windows)),
+        "texts": _texts(rows, detailed),
     }
 
 
-def _texts(rows: ClientOperations, near: Ints) -> dict[int, tuple[str, str, str]]:
-    """Returns the arguments, results and metadata of the operations. If there are too many, returns them only for the
-    operations in `near`.
-    """
+def _texts(rows: ClientOperations, positions: Iterable[int]) -> dict[int, tuple[str, str, str]]:
+    """Returns the arguments, results and metadata of the operations at these positions."""
     texts: dict[int, tuple[str, str, str]] = {}
-    for i in range(len(rows)) if len(rows) <= DETAILED_MAX else near.tolist():
+    for i in positions:
         o = rows.operation(i)
         answer = o.complete.value if o.complete and o.type == "ok" else None
         texts[i] = _text(o.invoke.value), _text(answer), _text(o.meta or None)

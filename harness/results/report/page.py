@@ -14,8 +14,8 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage
 from sunder.harness.results.next_steps import Step
-from sunder.harness.results.report import agreement, api, client_operations, costs, sections
-from sunder.harness.results.report.charts import fault_spans, metrics
+from sunder.harness.results.report import agreement, api, client_operations, costs, sections, selection
+from sunder.harness.results.report.charts import fault_spans, metrics, nodes
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
@@ -50,7 +50,7 @@ LOSSES = ("too-few-copies", "vanished", "rolled-back", "lost")
 def render(
     history: History,
     result: Result,
-    logs: Mapping[str, str],
+    logs: Mapping[str, log_lines.Text],
     *,
     title: str,
     command: str,
@@ -71,7 +71,7 @@ def render(
     shown = [(v, a) for v in verdicts for a in v.anomalies]
     run = RunData(history, [a for _, a in shown])
     began = environment.get("began_ns")
-    lines = log_lines.read(logs, began if isinstance(began, int) else None)
+    lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
     parts = {
         "Witness": sections.witnesses(run, shown),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
@@ -81,6 +81,7 @@ def render(
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             agreement.chart(time) if (time := agreement.read_agreement(verdicts)) else None,
+            run.shown_faults,
         ),
         "API": api.describe_api(verdicts),
         "Obligations": sections.obligations(result.obligations),
@@ -114,7 +115,7 @@ def render(
         result.verdict,
         f"{result.verdict.replace('-', ' ')}: {title}",
         body,
-        _data(run, [a for _, a in shown], metrics.charts(samples)),
+        _data(run, [a for _, a in shown], samples),
         styles=STYLES,
         scripts=SCRIPTS,
     )
@@ -143,7 +144,7 @@ def _verdict(
         "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",
-        "operations": f"{int(run.clients.top_level.sum()):,}",
+        "operations": f"{run.timeline.tally().total:,}",
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
@@ -344,21 +345,31 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
         "Drag to zoom in, double-click to zoom out. Click an operation or a fault for its details. "
         "The address of this page keeps the view, so that you can share it."
     )
+    if run.selected is not None:
+        lead += (
+            " This run is long, so single operations are shown only around anomalies and on their keys. "
+            "Click a row of the anomaly to go there."
+            if len(run.selected.rows)
+            else " This run is long, so the charts show no single operations."
+        )
     no_script = "These charts need JavaScript. The rest of the page works without it."
     return titled_section(
         "Timeline",
         lead,
         el("div", class_="stack", data_stack="run"),
         el("noscript", el("p", no_script, class_="notice")),
-        *(el("div", sections.moment(run, a, logs), class_="moment") for a in anomalies),
+        *(el("div", sections.moment(run, a, logs, i), class_="moment") for i, a in enumerate(anomalies)),
     )
 
 
-def _data(run: RunData, anomalies: Sequence[Anomaly], charts: Sequence[metrics.Chart]) -> dict[str, Any]:
+def _data(run: RunData, anomalies: Sequence[Anomaly], samples: Sequence[Sample]) -> dict[str, Any]:
     """Returns the data of all charts. Times are in microseconds."""
     keys = [None if (key := run.key(a)) is None else plain(key, 80) for a in anomalies]
-    windows = [run.window(a) for a in anomalies]
-    operations = client_operations.pack_operations(run.clients, windows, {*filter(None, keys)})
+    windows = [run.view(a) for a in anomalies]
+    rows = run.clients if run.selected is None else run.clients.take(run.selected.rows)
+    operations = client_operations.pack_operations(
+        rows, windows, {*filter(None, keys)}, is_part=run.selected is not None
+    )
     drawn = {o.complete.index for o in run.aside if o.complete is not None}
     drawn.update(line for fault in run.faults for line in fault.foreign)
     marks = [
@@ -371,24 +382,13 @@ def _data(run: RunData, anomalies: Sequence[Anomaly], charts: Sequence[metrics.C
         "span": run.span_us,
         "nodes": run.history.header.nodes,
         "phases": run.phases,
-        "faults": [
-            {
-                "family": f.family,
-                "label": f.label,
-                "requested": f.requested_ns // 1_000,
-                "from": f.start_ns // 1_000,
-                "seen": None if f.verified_ns is None else f.verified_ns // 1_000,
-                "to": None if f.healed_ns is None else f.healed_ns // 1_000,
-                "verified": f.verified,
-                "instant": f.instant,
-                "description": fault_spans.evidence_text(f),
-                "effects": f.effects,
-            }
-            for f in run.faults
-            if f.injected
-        ],
+        "coarse": _coarse(run),
+        "faults": _drawn_faults(run),
+        "injected": sum(f.injected for f in run.faults),
+        "verified": sum(f.verified for f in run.faults),
         "marks": marks[:MARKS_MAX],
-        "metrics": charts,
+        "charts": nodes.charts(run.history, run.timeline, samples),
+        "metrics": metrics.charts(samples),
         "anomalies": [
             {
                 "key": key,
@@ -407,3 +407,42 @@ def _data(run: RunData, anomalies: Sequence[Anomaly], charts: Sequence[metrics.C
             for a, key, (start_ns, end_ns) in zip(anomalies, keys, windows, strict=True)
         ],
     }
+
+
+def _coarse(run: RunData) -> dict[str, Any] | None:
+    """Returns the counts of a long run in each bin of its timeline, and the stretches in which no operation is left out."""
+    if run.selected is None:
+        return None
+    timeline = run.timeline
+    tallies = [timeline.tally(bins=[at]) for at in timeline.bins]
+    return {
+        "from": timeline.bins.start * timeline.width_ns // 1_000,
+        "width": timeline.width_ns // 1_000,
+        "counts": [[getattr(each, outcome) for each in tallies] for outcome in ("ok", "fail", "info")],
+        "stretches": [(first // 1_000, last // 1_000) for first, last in run.selected.stretches_ns],
+    }
+
+
+def _drawn_faults(run: RunData) -> list[dict[str, Any]]:
+    shown = {id(f) for f in run.shown_faults}
+    others = [f for f in run.faults if f.injected and id(f) not in shown]
+    merged = selection.merge_faults(others, run.witness_times_ns)
+    return [
+        {
+            "family": f.family,
+            "label": f.label,
+            "requested": f.requested_ns // 1_000,
+            "from": f.start_ns // 1_000,
+            "seen": None if f.verified_ns is None else f.verified_ns // 1_000,
+            "to": None if f.healed_ns is None else f.healed_ns // 1_000,
+            "verified": f.verified,
+            "instant": f.instant,
+            "merged": id(f) not in shown,
+            "description": fault_spans.evidence_text(f)
+            if id(f) in shown
+            else "The history has each of them.",
+            "effects": f.effects,
+        }
+        for f in sorted([*run.shown_faults, *merged], key=lambda f: f.requested_ns)
+        if f.injected
+    ]

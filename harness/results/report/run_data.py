@@ -9,14 +9,17 @@ import numpy as np
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import WitnessText
 from sunder.checkers.witness.subhistory import Source
-from sunder.harness.results.report import client_operations
+from sunder.harness.results.report import client_operations, selection
 from sunder.harness.results.report.charts import fault_spans
 from sunder.history.history import NEVER, History, Malformed, Operation
 from sunder.history.op import NEMESIS, PROBE
+from sunder.history.timeline import Timeline
 
 PAD_NS = 400_000_000
 WINDOW_SHARE = 0.15
 """The margin that charts show before and after a witness, as a share of the witness's duration. It is at least PAD_NS."""
+AROUND_NS = 10_000_000_000
+"""The report of a long run shows the operations up to this time before and after each operation of a witness."""
 
 
 class RunData:
@@ -24,6 +27,7 @@ class RunData:
 
     def __init__(self, history: History, anomalies: Iterable[Anomaly]) -> None:
         self.history = history
+        self.anomalies = anomalies = [*anomalies]
         self.malformed = ""
         self._texts: dict[int, WitnessText] = {}
         self.clients = client_operations.of_operations(())
@@ -31,9 +35,11 @@ class RunData:
         """The operations of the nemesis and the probes."""
         self.by_line: dict[int, Operation] = {}
         """Maps history lines to the operations of all witnesses."""
+        self.timeline = Timeline()
         try:
             self.clients = client_operations.read_client_operations(history)
             self.aside = history.harness_operations
+            self.timeline = history.timeline
             self._find({line for anomaly in anomalies for line in anomaly.witness})
         except Malformed as problem:
             self.malformed = str(problem)
@@ -47,9 +53,49 @@ class RunData:
         rows, wanted = self.clients, np.array(sorted(lines), np.int64)
         found = np.flatnonzero(np.isin(rows.index, wanted) | np.isin(rows.last, wanted))
         chosen = [rows.operation(int(row)) for row in found]
-        chosen += [o for o in self.aside if o.index in lines or (o.complete and o.complete.index in lines)]
+        chosen += [
+            o for o in self.aside if o.invoke.index in lines or (o.complete and o.complete.index in lines)
+        ]
         self.by_line = {o.complete.index: o for o in chosen if o.complete is not None}
         self.by_line |= {o.index: o for o in chosen}
+
+    @cached_property
+    def witness_times_ns(self) -> list[int]:
+        """The times at which the operations of all witnesses began."""
+        return sorted({o.invoke.time for o in self.by_line.values()})
+
+    @cached_property
+    def shown_faults(self) -> Sequence[fault_spans.FaultSpan]:
+        """The faults that the report shows one by one."""
+        return selection.select_faults(self.faults, self.witness_times_ns)
+
+    @cached_property
+    def selected(self) -> selection.Selection | None:
+        """The operations that the report of a long run shows. None if it shows all."""
+        history = self.history
+        if len(self.clients) <= selection.OPERATIONS_MAX and not history.is_excerpt:
+            return None
+        foci = [
+            selection.Focus(
+                [o.invoke.time for o in self.witness(a)],
+                AROUND_NS,
+                None if (key := self.key(a)) is None else client_operations.key_word(key),
+            )
+            for a in self.anomalies
+        ]
+        complete = history.complete_ranges if history.is_excerpt else None
+        return selection.select_operations(self.clients, foci, complete)
+
+    def view(self, anomaly: Anomaly) -> tuple[int, int]:
+        """Returns the period that the timeline shows for an anomaly.
+
+        In a long run, this is the stretch around the last operation in the window, because only there are all operations.
+        """
+        start_ns, end_ns = self.window(anomaly)
+        times = [o.invoke.time for o in self.proof(anomaly) if start_ns <= o.invoke.time <= end_ns]
+        stretches = self.selected.stretches_ns if self.selected else ()
+        found = [(first, last) for first, last in stretches if any(first <= at_ns <= last for at_ns in times)]
+        return (max(start_ns, found[-1][0]), min(end_ns, found[-1][1])) if found else (start_ns, end_ns)
 
     @property
     def healed(self) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -85,7 +86,7 @@ def _anomaly(position: int, verdict: Verdict, anomaly: Anomaly, run: RunData) ->
         diagram = cycle or join(
             *(
                 witness_diagram.draw_witness(
-                    anomaly, run.by_line, run.faults, name, teller.ids, compact=compact
+                    anomaly, run.by_line, run.shown_faults, name, teller.ids, compact=compact
                 )
                 for compact in (False, True)
             )
@@ -153,15 +154,15 @@ def operation_summary(o: Operation, teller: WitnessText) -> str:
     return cut(f"{client_name(o)}: {_request(o, teller)} → {teller.result(o)}", OPERATION_MAX)
 
 
-def moment(run: RunData, anomaly: Anomaly, logs: Logs) -> Markup:
+def moment(run: RunData, anomaly: Anomaly, logs: Logs, position: int) -> Markup:
     """Shows what the nodes had stored and logged when an anomaly happened. Shows nothing if the anomaly names no
     operations.
     """
     if not run.witness(anomaly):
         return Markup()
-    return join(
-        _replicas(run, anomaly), *_logs(logs, run.window(anomaly), run.witness(anomaly), run.text(anomaly))
-    )
+    most = LOG_LINES_MAX if position < ANOMALIES_SHOWN else LOG_LINES_MAX // 8
+    lines = _logs(logs, run.window(anomaly), run.witness(anomaly), run.text(anomaly), most)
+    return join(_replicas(run, anomaly), *lines)
 
 
 def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
@@ -172,7 +173,7 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
     if not isinstance(key, str) or not run.history.header.nodes:
         return Markup()
     teller, at_ns = run.text(anomaly), max(o.end_ns for o in run.witness(anomaly))
-    observed = [o for o in run.aside if o.f == "replica" and o.type == "ok"]
+    observed = run.history.select_observations("replica")
 
     def answer(node: str) -> str:
         last = run.last_answer(node, key, at_ns)
@@ -201,21 +202,27 @@ def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
 
 
 def _logs(
-    logs: Logs, window: tuple[int, int], operations: Sequence[Operation], teller: WitnessText
+    logs: Logs, window: tuple[int, int], operations: Sequence[Operation], teller: WitnessText, most: int
 ) -> list[Markup]:
     """Shows the node logs from the time of the witness, together with its operations."""
     found: list[Markup] = []
     if lines := logs.between(*window):
         # Show only the lines that are closest in time to an operation of the witness.
         times = [o.invoke.time for o in operations]
-        near = sorted(lines, key=lambda line: min(abs(line.at_ns - t) for t in times))[:LOG_LINES_MAX]
+        places = [bisect_left(lines, t, key=lambda line: line.at_ns) for t in times]
+        close = sorted({i for at in places for i in range(max(0, at - most), min(len(lines), at + most))})
+        near = sorted((lines[i] for i in close), key=lambda line: min(abs(line.at_ns - t) for t in times))[
+            :most
+        ]
         rows = [(line.at_ns, _log_line(line.at_ns, line.node, line.text)) for line in near]
         for i, o in enumerate(operations, 1):
             rows.append(
                 (o.invoke.time, _log_line(o.invoke.time, f"({i})", operation_summary(o, teller), "mark"))
             )
         notes = [count(len(near), "line")]
-        if omitted := len(lines) - len(near):
+        if logs.is_cut:
+            notes.append("more in the run's folder")
+        elif omitted := len(lines) - len(near):
             notes.append(f"{omitted:,} more in the run's folder")
         if logs.aligned:
             notes.append("times are accurate to about half a second, because each node has its own clock")
@@ -251,7 +258,7 @@ def _log_list(lines: Iterable[Markup]) -> Markup:
 
 def _log_line(at_ns: int | None, node: str, text: str, class_: str | None = None) -> Markup:
     cells = (
-        el("span", "" if at_ns is None else f"{at_ns / 1e9:.6f}", class_="at"),
+        el("span", "" if at_ns is None else f"{at_ns / 1e9:.{6 if at_ns < 10**13 else 3}f}", class_="at"),
         el("span", node, class_="node"),
         el("span", cut(text, LOG_TEXT_MAX)),
     )
@@ -264,9 +271,11 @@ def faults(
     left_out: Sequence[Mapping[str, Any]] = (),
     costs: Markup | None = None,
     convergence: Markup | None = None,
+    shown: Sequence[FaultSpan] = (),
 ) -> Markup:
-    """Returns a table of all faults with their evidence. `left_out` contains planned faults that were not injected.
+    """Returns a table of the faults with their evidence, or only of the `shown` ones.
 
+    `left_out` contains planned faults that were not injected.
     `costs` is the table from `costs.cost_table`, and `convergence` is the chart from `agreement.chart`.
     """
     missing = None
@@ -284,14 +293,16 @@ def faults(
             "Fault": join(swatch(f.family), f.label, el("span", f.mechanism, class_="under hint")),
             **{name: _fault_fact(f, name, *fact) for name, fact in fault_spans.facts(f).items()},
         }
-        for f in faults
+        for f in shown or faults
     )
     lead = (
-        f"{sum(f.verified for f in faults)} of {count(len(faults), 'fault')} verified: a probe saw that the fault took effect. "
+        f"{sum(f.verified for f in faults):,} of {count(len(faults), 'fault')} verified: a probe saw that the fault took effect. "
         "Hits are the packets, messages, clock readings or writes that the fault affected."
     )
     if faults[0].foreign:
         lead = f"Another tool recorded {count(len(faults), 'fault')}. Its history has no probes, so it does not prove their effect."
+    if 0 < len(shown) < len(faults):
+        lead += f" The table has {len(shown):,} of them: the first ones, those near anomalies, and the first that were not verified."
     return titled_section(
         "Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs, convergence
     )

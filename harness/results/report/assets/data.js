@@ -18,7 +18,7 @@ async function readRun(text) {
   run.end = new Float64Array(n);
   run.reach = new Float64Array(n);
   run.log = new Float32Array(n);
-  run.line = new Uint32Array(n);
+  run.line = new Float64Array(n);
   let start = 0, line = 0, reach = -Infinity;
   for (let i = 0; i < n; i++) {
     start += gaps[i];
@@ -33,6 +33,8 @@ async function readRun(text) {
 
   // The range of operations that may overlap with [from, to].
   run.touching = (from, to) => [firstAtLeast(run.reach, from), firstAtLeast(run.start, to + 1e-9)];
+  // The stretch of a long run that contains [from, to], and in which no operation is left out.
+  run.stretch = (from, to) => run.coarse.stretches.find(([first, last]) => first <= from && to <= last);
   run.nested = run.depth.some((d) => d > 0);
   return run;
 }

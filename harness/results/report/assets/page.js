@@ -49,7 +49,8 @@ function timeline(root, run, onSelect) {
   const panels = [overviewPanel(run), axisPanel(run)];
   if (run.anomalies.length) panels.push(witnessPanel(run));
   if (run.faults.length || run.marks.length) panels.push(faultsPanel(run));
-  panels.push(operations, latencyPanel(run), throughputPanel(run), ...run.metrics.map((chart) => metricPanel(run, chart)));
+  if (run.count || !run.coarse) panels.push(operations, latencyPanel(run));
+  panels.push(throughputPanel(run), ...run.charts.map((chart) => nodesPanel(run, chart)), ...run.metrics.map((chart) => metricPanel(run, chart)));
 
   const chosen = node("select", { "aria-label": "Anomaly" }, ...run.anomalies.map((a, i) => node("option", { value: i + 1 }, `anomaly ${i + 1}`)));
   const known = { key: run.words.key, client: run.processes, node: run.nodes };

@@ -21,13 +21,15 @@ const SIGNS = {
   over: [["path", { d: "M1 5 H15", class: "line-soft" }], ["rect", { x: 14, y: 0.5, width: 2.5, height: 9, class: "fill-ink" }]],
 };
 
-function drawnSign(name) {
+// `style` may give a line another colour and dashes.
+function drawnSign(name, style) {
   const svg = document.createElementNS(SVG, "svg");
   svg.setAttribute("viewBox", "0 0 18 10");
   svg.setAttribute("aria-hidden", "true");
   for (const [tag, attributes] of SIGNS[name]) {
     const shape = document.createElementNS(SVG, tag);
     for (const [key, value] of Object.entries(attributes)) shape.setAttribute(key, value);
+    if (style) Object.assign(shape.style, { stroke: `var(--${style.color})`, strokeWidth: 2, strokeDasharray: style.dash.join(" ") });
     svg.append(shape);
   }
   return svg;
@@ -57,8 +59,22 @@ const outcomes = (ok, fail, info) => `${ok} ok, ${fail} fail, ${info} info`;
 
 // How the clients' operations ended.
 function countsOf(run) {
+  if (run.coarse) return outcomes(...run.coarse.counts.map((bins) => bins.reduce((p, q) => p + q, 0)));
   const { counts } = tally(run, [0, run.count], { from: run.span[0], to: run.span[1] + 1 }, 1);
   return outcomes(...counts);
+}
+
+// Like `tally`, but for a long run: spreads the operations of each bin evenly over the bin's time.
+function tallyBins({ coarse }, { from, to }, columns) {
+  const each = (to - from) / columns, bin = (us) => (us - coarse.from) / coarse.width;
+  const counts = coarse.counts.map((bins) => Array.from({ length: columns }, (_, c) => {
+    const first = bin(from + c * each), last = bin(from + (c + 1) * each);
+    let n = 0;
+    for (let k = Math.max(0, Math.floor(first)); k < Math.min(bins.length, last); k++) n += bins[k] * (Math.min(last, k + 1) - Math.max(first, k));
+    return n;
+  }));
+  const sum = (c) => counts[OK][c] + counts[FAIL][c] + counts[INFO][c];
+  return { counts, sum, most: counts[OK].reduce((most, _, c) => Math.max(most, sum(c)), 1) };
 }
 
 // Divides a period into columns, and counts the operations that began in each of them. `counts` has an array for each outcome,
@@ -145,7 +161,7 @@ function overviewPanel(run) {
 
   function count(pen) {
     const columns = Math.max(1, Math.floor((pen.right - pen.left) / 2));
-    if (counted.columns !== columns) counted = { columns, ...tally(run, [0, run.count], pen, columns) };
+    if (counted.columns !== columns) counted = { columns, ...(run.coarse ? tallyBins(run, pen, columns) : tally(run, [0, run.count], pen, columns)) };
     return counted;
   }
 
@@ -203,8 +219,8 @@ function faultsPanel(run) {
       const effects = Object.entries(fault.effects);
       for (const [name, effect] of effects.length ? effects : [["other", fault.label]]) {
         const lane = Math.max(0, tracks.indexOf(trackOf[fault.family]));
-        const x = pen.x(fault.from);
-        found.push({ fault, effect, x, width: Math.max(fault.instant ? 5 : 2, pen.x(to) - x), y: rows.indexOf(name) * rowHeight + 4 + lane * track });
+        const x = Math.max(0, pen.x(fault.from));
+        found.push({ fault, effect, x, width: Math.max(fault.instant ? 5 : 2, Math.min(pen.width, pen.x(to)) - x), y: rows.indexOf(name) * rowHeight + 4 + lane * track });
       }
     }
     return found;
@@ -232,7 +248,7 @@ function faultsPanel(run) {
 
   return {
     name: "faults",
-    summary: () => `${run.faults.length} faults, ${run.faults.filter((b) => b.verified).length} verified; the table of faults has the details`,
+    summary: () => `${run.injected} faults, ${run.verified} verified; the table of faults has the details`,
     title: "Faults by node",
     legend: [
       ...(run.faults.some((b) => b.seen !== null) ? [["seen", "verified"]] : []),
@@ -324,7 +340,9 @@ function witnessPanel(run) {
     },
     describe(pen, x, y) {
       const mark = run.witness[Math.floor(y / high)];
-      return mark ? { text: `${mark.text}\nat ${seconds(mark.at, 1)} s`, operation: mark.position } : null;
+      if (!mark) return null;
+      const view = run.coarse && run.stretch(mark.at, mark.at);
+      return { text: `${mark.text}\nat ${seconds(mark.at, 1)} s${view ? "\nclick to see the operations around it" : ""}`, operation: mark.position, view };
     },
   };
 }
@@ -333,8 +351,9 @@ function witnessPanel(run) {
 function operationsPanel(run) {
   const panel = {
     name: "operations",
-    summary: () => `${run.lanes.length} lanes, ${countsOf(run)}`,
-    title: "Operations by client",
+    summary: () => `${run.lanes.length} lanes, ${run.coarse ? `${run.count} operations` : countsOf(run)}`,
+    title: run.coarse ? "Operations by client, around anomalies" : "Operations by client",
+    single: true,
     legend: [["ok", "ok"], ["read", "ok (read)"], ["fail", "fail: did not happen"], ["info", "info: outcome unknown"]],
     // Only processes with operations that pass the filters have a lane.
     arrange() {
@@ -629,7 +648,8 @@ function latencyPanel(run) {
   return {
     name: "latency",
     summary: () => `half of the ok operations took at most ${lasting(quantileOf(run, 0.5))}, 99 % of them at most ${lasting(quantileOf(run, 0.99))}`,
-    title: "Latency",
+    title: run.coarse ? "Latency around anomalies" : "Latency",
+    single: true,
     legend: [["dot", "ok"], ["cross", "fail"], ["triangle", "info"], ["line", "median of ok"], ["dashes", "99th percentile"]],
     height: () => tall,
     draw(pen) {
@@ -697,10 +717,13 @@ function quantileOf(run, share) {
 function throughputPanel(run) {
   const tall = 110;
   function buckets(pen) {
-    const width = Math.max(roundStep(pen.to - pen.from, (pen.right - pen.left) / 5), 1);
+    const isCoarse = run.coarse && !run.stretch(pen.from, pen.to);
+    const fine = Math.max(roundStep(pen.to - pen.from, (pen.right - pen.left) / 5), 1);
+    const width = isCoarse ? Math.ceil(fine / run.coarse.width) * run.coarse.width : fine;
     const first = Math.floor(pen.from / width) * width;
     const count = Math.ceil((pen.to - first) / width) + 1;
     const to = first + count * width;
+    if (isCoarse) return { width, first, count, ...tallyBins(run, { from: first, to }, count) };
     const range = [firstAtLeast(run.start, first), firstAtLeast(run.start, to)];
     return { width, first, count, ...tally(run, range, { from: first, to }, count, count, (i, k) => (run.hidden[i] ? -1 : k)) };
   }
@@ -717,7 +740,7 @@ function throughputPanel(run) {
       scale(pen, roundStep(rate, 3), rate, tall, 12, (value) => String(+value.toPrecision(6)));
       pen.clipped(() => {
         for (let k = 0; k < count; k++) {
-          const x = pen.x(first + k * width), wide = Math.max(1, width * pen.scale - 0.5);
+          const x = Math.max(0, pen.x(first + k * width)), wide = Math.max(1, Math.min(pen.width, pen.x(first + (k + 1) * width)) - x - 0.5);
           let base = tall;
           [theme.ok, theme.fail, theme.info].forEach((color, type) => {
             const high = up(counts[type][k]);

@@ -76,6 +76,7 @@ function seconds(us, step = 1) {
 
 function lasting(us) {
   const trimmed = (amount) => (amount >= 20 ? Math.round(amount).toString() : String(+amount.toPrecision(3)));
+  if (us >= 7.2e9) return `${trimmed(us / 3.6e9)} h`;
   if (us >= 1e6) return `${trimmed(us / 1e6)} s`;
   if (us >= 1e3) return `${trimmed(us / 1e3)} ms`;
   return `${trimmed(us)} µs`;
@@ -143,7 +144,7 @@ class Stack {
       const box = node("div", { class: `panel ${panel.name}` });
       if (panel.title) {
         const heading = node("h4", {}, panel.title);
-        for (const [sign, text] of panel.legend || []) heading.append(node("span", { class: "legend" }, drawnSign(sign), text));
+        for (const [sign, text, style] of panel.legend || []) heading.append(node("span", { class: "legend" }, drawnSign(sign, style), text));
         box.append(heading);
       }
       canvas.setAttribute("role", "img");
@@ -237,6 +238,7 @@ class Stack {
       return;
     }
     const found = view.panel.describe ? view.panel.describe(pen, x, y) : null;
+    if (found && found.view) this.show(found.view);
     this.select(found && found.operation !== undefined ? found.operation : -1, found && found.fault !== undefined ? found.fault : -1);
   }
 
@@ -351,6 +353,7 @@ class Stack {
       const pen = this.pen(view);
       pen.g.clearRect(0, 0, pen.width, pen.height);
       if (!view.panel.whole) this.backdrop(pen, view.panel);
+      if (view.panel.single && this.run.coarse) this.veil(pen);
       view.panel.draw(pen, this);
       if (!view.panel.whole) this.foreground(pen, view.panel);
     }
@@ -387,7 +390,7 @@ class Stack {
         g.fillStyle = theme.shade;
         for (const fault of this.run.faults) {
           const to = fault.to === null ? this.run.span[1] : fault.to;
-          if (to < pen.from || fault.from > pen.to) continue;
+          if (fault.merged || to < pen.from || fault.from > pen.to) continue;
           g.fillRect(pen.x(fault.from), 0, Math.max(1, (to - fault.from) * pen.scale), pen.height);
         }
       }
@@ -399,6 +402,13 @@ class Stack {
         if (from > pen.from && from < pen.to) g.fillRect(Math.round(pen.x(from)), 0, 1, pen.height);
       }
     });
+  }
+
+  // Hatches the time in which the report of a long run lacks operations.
+  veil(pen) {
+    const edges = [-Infinity, ...this.run.coarse.stretches.flat(), Infinity].map((us) => Math.min(pen.right, Math.max(pen.left, pen.x(us))));
+    pen.g.fillStyle = patternFill("partition", pen.theme.line);
+    for (let i = 0; i < edges.length; i += 2) pen.g.fillRect(edges[i], 0, edges[i + 1] - edges[i], pen.height);
   }
 
   foreground(pen, panel) {

@@ -1,7 +1,7 @@
 """Finds the faults of a run: when each one began and ended, which nodes it hit, and whether it had an effect."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -184,7 +184,7 @@ def _ends(f: str, family: str, fault: FaultSpan) -> bool:
 
 
 def _span(history: History, faults: list[Operation], position: int, doubts: Mapping[int, str]) -> FaultSpan:
-    fault, later = faults[position], faults[position + 1 :]
+    fault, following = faults[position], range(position + 1, len(faults))
     known = FAMILY_OF.get(fault.f, "other")
     family = FAMILY[known].color or known if known in FAMILY else known
     evidence = mapping(fault.complete.value) if fault.complete is not None else {}
@@ -193,7 +193,7 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     if aim := fault.invoke.meta.get("aim"):
         label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
     instant = wanted is not None and is_instant(wanted)
-    heal = None if instant else _heal(later, fault, set(effects))
+    heal = None if instant else _heal((faults[i] for i in following), fault, set(effects))
     begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     ended_by = fault if family == "other" or instant else heal
     end, healed_ns = (find_strike(history, ended_by) if ended_by is not None else None) or (NEVER, None)
@@ -202,7 +202,7 @@ def _span(history: History, faults: list[Operation], position: int, doubts: Mapp
     # `doubts` has the faults that were injected correctly, but had no effect.
     doubt = "" if verified else doubts[fault.index] if claimed else _doubt(evidence)
     if family == "membership":
-        end, healed_ns = _find_end_of_change(fault, later, refused=bool(doubt))
+        end, healed_ns = _find_end_of_change(fault, (faults[i] for i in following), refused=bool(doubt))
     # A heal reports the hits of the fault that it ends. So does a newer fault that replaces a fault of the same family.
     replaces = getattr(FAULTS.get(fault.f), "heal", None) in REPLACED and not instant
     hits = None if replaces else evidence.get("fired")
@@ -246,7 +246,7 @@ def _doubt(evidence: Mapping[str, Any]) -> str:
 
 
 def _find_end_of_change(
-    change: Operation, later: list[Operation], *, refused: bool
+    change: Operation, later: Iterable[Operation], *, refused: bool
 ) -> tuple[int, int | None]:
     """Returns the history line and the time at which a membership change ended."""
     if refused and change.complete is not None:
@@ -263,17 +263,19 @@ def _find_end_of_change(
     return NEVER, None
 
 
-def _heal(later: list[Operation], fault: Operation, hit: set[str]) -> Operation | None:
+def _heal(later: Iterable[Operation], fault: Operation, hit: set[str]) -> Operation | None:
     """Returns the operation that ended a fault: a heal, or a newer fault that replaced it."""
     heal = getattr(FAULTS.get(fault.f), "heal", None)
+    if heal is None:
+        return None
     if heal is EndCustom:  # each of the user's faults has its own heal
         family = fault.invoke.meta.get("family")
-        later = [o for o in later if o.invoke.meta.get("family") == family]
+        later = (o for o in later if o.invoke.meta.get("family") == family)
     waiting = set(hit)
     for o in later:
         newer = FAULTS.get(o.f)
         replaces = heal in REPLACED and newer is not ResetConnections and getattr(newer, "heal", None) is heal
-        if heal is not None and o.type != "fail" and (newer is heal or replaces):
+        if o.type != "fail" and (newer is heal or replaces):
             seen = mapping(mapping(o.complete.value if o.complete else None).get("after"))
             dead = {node for node in seen if heal is EndCustom and seen[node] == DEAD}
             waiting -= _targets(o, waiting) - dead

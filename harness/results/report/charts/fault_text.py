@@ -1,6 +1,8 @@
 """Describes a fault in a few words: a label for the whole fault, and its effect on each node."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache
+from typing import cast
 
 import msgspec
 
@@ -12,11 +14,18 @@ from sunder.nemeses.point import PointFault, describe_strike
 
 TEXT_MAX = 160
 
+_list_fields = cache(msgspec.structs.fields)
+
 
 def read_fault(o: Operation) -> faults.Action | None:
     """Returns the fault of a nemesis operation. Returns None if another tool recorded the operation in its own format."""
+    if o.f not in faults.FAULTS:
+        return None
     try:
-        fault = msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.Action)
+        # To convert to the union of all faults would be far slower.
+        fault = cast(
+            "faults.Action", msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
+        )
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
     if isinstance(fault, PointFault) and o.complete is not None:
@@ -85,7 +94,7 @@ def _join_nodes(fault: str, words: Mapping[str, str]) -> str:
 def _parameters(fault: faults.Action) -> str:
     """Describes the fields of a fault or heal that differ from their defaults, except for its nodes."""
     said: list[str] = []
-    for field in msgspec.structs.fields(fault):
+    for field in _list_fields(type(fault)):
         value, name = getattr(fault, field.name), field.name.removesuffix("_ns").replace("_", " ")
         if field.name != "nodes" and value != field.default:
             shown = (

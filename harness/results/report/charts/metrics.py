@@ -2,11 +2,14 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
 
 from sunder.harness.core.samples import PERIOD_NS, Sample
+from sunder.harness.results.report.charts.nodes import OF_THE_STORE
 
 Nodes = Mapping[str, Mapping[str, float]]
 """The metrics of each node that answered."""
@@ -48,26 +51,42 @@ METRICS = (
 )
 
 
+@lru_cache(maxsize=4096)
+def is_drawn(series: str) -> bool:
+    """Whether a chart of the report needs this series."""
+    return series in OF_THE_STORE or any(re.match(metric.series, series) for metric in METRICS)
+
+
+def _find_period_ns(samples: Sequence[Sample]) -> int:
+    """Returns the usual time between two samples of a node."""
+    times = sorted(sample.time for sample in samples if sample.node == samples[0].node)
+    gaps = sorted(later - earlier for earlier, later in pairwise(times))
+    return PERIOD_NS * max(1, round(gaps[len(gaps) // 4] / PERIOD_NS)) if gaps else PERIOD_NS
+
+
 def charts(samples: Sequence[Sample]) -> list[Chart]:
     """Returns a chart for each metric that was ever above zero."""
+    period_ns = _find_period_ns(samples)
     rounds: dict[int, dict[str, Mapping[str, float]]] = {}
     for sample in sorted(samples, key=lambda sample: sample.time):
-        answered = rounds.setdefault(sample.time // PERIOD_NS, {})
+        answered = rounds.setdefault(sample.time // period_ns, {})
         if sample.values is not None:
             answered[sample.node] = sample.values
-    at_us = [number * PERIOD_NS // 1_000 for number in rounds]
+    at_us = [number * period_ns // 1_000 for number in rounds]
     names = {name for sample in samples for name in sample.values or ()}
     found: list[Chart] = []
     for metric in METRICS:
         series = [name for name in names if re.match(metric.series, name)]
-        values = [*_values(metric, series, rounds.values())]
+        values = [*_values(metric, series, rounds.values(), period_ns)]
         if any(values):
             title, unit, limit = metric.title, metric.unit, metric.limit
             found.append(Chart(title=title, unit=unit, at_us=at_us, values=values, limit=limit))
     return found
 
 
-def _values(metric: _Metric, series: Sequence[str], rounds: Iterable[Nodes]) -> Iterator[float | None]:
+def _values(
+    metric: _Metric, series: Sequence[str], rounds: Iterable[Nodes], period_ns: int
+) -> Iterator[float | None]:
     before: dict[str, float] = {}
     for answered in rounds:
         now = {
@@ -82,5 +101,5 @@ def _values(metric: _Metric, series: Sequence[str], rounds: Iterable[Nodes]) -> 
                 for node, new in now.items()
                 if node in before
             ]
-            values, before = [growth * 1e9 / PERIOD_NS for growth in grown], now
+            values, before = [growth * 1e9 / period_ns for growth in grown], now
         yield float(f"{metric.combine(values):.4g}") if values else None
