@@ -17,6 +17,7 @@ import sys
 import tempfile
 import time
 from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,6 +29,9 @@ from sunder.history.stream import JournalStream
 from sunder.workloads.windows import window_of
 
 MEMORY_MB_MAX, GROWTH_MAX, VERDICT_SECONDS_MAX = 500, 1.2, 10
+
+FAULT_SECONDS = 20
+"""The time between two faults. Each is short, because the only node serves nobody meanwhile."""
 
 
 class Losses:
@@ -100,10 +104,11 @@ def measure_memory_mb(pid: int) -> float:
 
 def measure(minutes: float, place: Path) -> Measured:
     seconds = round(minutes * 60)
-    words = (
-        f"run --client {Path(__file__).resolve()} --nodes 1 --rate max --time {seconds}s --nemesis kill,pause"
-    )
-    command = [sys.executable, "-m", "sunder", *words.split(), "--nemesis-interval", "15s"]
+    kinds = zip(range(FAULT_SECONDS, seconds - 5, FAULT_SECONDS), cycle(["kill", "pause"]), strict=False)
+    faults = "".join(f"- {{at: {at}s, for: 1s, fault: {kind}, nodes: n1}}\n" for at, kind in kinds)
+    (place / "faults.yaml").write_text(faults)
+    words = f"run --nodes 1 --rate max --time {seconds}s --faults faults.yaml --client"
+    command = [sys.executable, "-m", "sunder", *words.split(), str(Path(__file__).resolve())]
     peak_mb = 0.0
     with subprocess.Popen(command, cwd=place, env=os.environ | {"SOAK_SECONDS": str(seconds)}) as run:
         while run.poll() is None:

@@ -1,0 +1,243 @@
+"""A long run is judged in windows while it lasts, in bounded memory, and gets the verdict of the whole history."""
+
+from __future__ import annotations
+
+import json
+import math
+import signal
+import subprocess
+import sys
+import tracemalloc
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, ClassVar
+
+import pytest
+import test_max_rate
+import window_histories
+from commands import environment, printed, refused
+from test_max_rate import Loopback, Register, serving  # noqa: F401  # pyright: ignore[reportUnusedImport]
+from waiting import wait_for
+
+import sunder
+from sunder.checkers import registry
+from sunder.harness.core import windows
+from sunder.harness.core.phases import comparison
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.runner import run as run_test
+from sunder.harness.judging import outline, run_files
+from sunder.harness.reproduce import inputs, long_runs
+from sunder.history.journal import Journal, read_journal, read_text
+from sunder.history.op import Header, Op
+from sunder.history.recorder import Recorder
+from sunder.workloads import WORKLOADS
+from sunder.workloads.windows import AUDITED, window_of
+
+SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1 --windows on"
+
+
+@pytest.fixture(autouse=True)
+def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(windows, "WINDOW_NS", 200_000_000)
+    monkeypatch.setattr(windows, "OPERATIONS_PER_KEY_MIN", 4)
+    monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
+    yield
+    Losing.lost.clear()
+
+
+class Losing(Register):
+    """Loses the value of a key of the first window, when somebody reads it after the clients have left."""
+
+    lost: ClassVar[list[str]] = []
+
+    def read(self, key: str) -> Any:
+        values = test_max_rate.server.values
+        if window_of(key) == 0 and values.get(key) and not self.lost and self.is_due():
+            self.lost.append(key)
+            values[key] = None
+        return super().read(key)
+
+    def is_due(self) -> bool:
+        return self.number > 0  # the only client has the number 0, so this is an auditor
+
+
+class LosingLate(Losing):
+    phase: ClassVar[list[str]] = [""]
+
+    def is_due(self) -> bool:
+        return self.phase[0] in ("recovery", "final")
+
+
+def run(kind: type[sunder.Client], guarantee: str = "linearizable", **more: Any) -> sunder.Result:
+    class Single(sunder.Database):
+        client = kind
+        port = 1
+        guarantees = {"register": guarantee}  # noqa: RUF012
+        command = lambda self, node, nodes: "true"  # noqa: E731
+
+    def note(progress: Progress) -> None:
+        LosingLate.phase[0] = progress.phase
+        heard.append(progress)
+
+    heard.clear()
+    settings: dict[str, Any] = {
+        "time_seconds": 2,
+        "seed": 1,
+        "rate": 300,
+        "keys": 3,
+        "concurrency": 1,
+        "windows": True,
+    }
+    test = sunder.Test(
+        database=Single(), world=Loopback(nodes=1), workload=WORKLOADS["register"], **settings | more
+    )
+    return run_test(test, folder=Path.cwd(), progress=note)
+
+
+heard: list[Progress] = []
+
+
+def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> None:
+    outcomes = [window_histories.compare(seed, tmp_path) for seed in range(150)]
+    assert [each for each in outcomes if each[1] != each[2]] == []
+    assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
+
+
+def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again() -> None:
+    result = run(Register, rate=math.inf, concurrency=3, windows=None, time_seconds=2, fail_fast=True)
+    assert result.verdict == "valid", result
+    [evidence] = (each.evidence for each in result.checks if each.checker == "linearizability")
+    assert evidence["windows"] > 2 and evidence["reads_of_old_keys"] >= 3
+    assert sunder.check(run_files.HISTORY).checks == result.checks
+
+
+@pytest.mark.parametrize("guarantee", ["linearizable", "no lost writes"])
+@pytest.mark.parametrize("client", [Losing, LosingLate])
+def test_the_loss_of_a_retired_key_is_found(client: type[Losing], guarantee: str) -> None:
+    result = run(client, guarantee, recovery_time_seconds=1)
+    assert [(each.key, each.message[:10]) for each in result.anomalies] == [(*Losing.lost, "Lost write")]
+    assert sunder.check(run_files.HISTORY).checks == result.checks
+    write = result.anomalies[0].proof[0]
+    whole = read_journal(run_files.HISTORY)
+    assert [*result.history.between(write - 20, write + 20)] == [
+        each for each in whole.between(write - 20, write + 20) if each.f != AUDITED
+    ]
+
+
+def test_an_anomaly_shows_during_the_run_and_fail_fast_ends_it_there() -> None:
+    result = run(Losing, time_seconds=600, fail_fast=True)
+    assert result.verdict == "invalid" and [*result.history.phases] == ["safety"]
+    first = next(each for each in heard if each.anomaly)
+    assert first.phase == "safety" and first.anomaly.startswith(
+        f"linearizability: Stale read: get of {Losing.lost[0]}"
+    )
+
+
+def test_a_waived_guarantee_does_not_end_the_run() -> None:
+    result = run(Losing, fail_fast=True, waive=["linearizability"])
+    assert Losing.lost and "final" in result.history.phases and not any(each.anomaly for each in heard)
+
+
+def write_history(path: Path, count: int) -> Path:
+    """Writes a correct history with this number of windows."""
+    guarantees = {"linearizability": True}
+    journal = Journal(path, Header(system="small", workload="register", guarantees=guarantees, windows=True))
+    clock = iter(range(0, 10**15, 1_000))
+    recorder = Recorder(journal, lambda: next(clock))
+    recorder.begin("safety")
+    for window in range(count):
+        for value in range(100):
+            for f, asked, answer in (("put", value, value), ("get", None, [value])):
+                op = recorder.invoke(Op(0, "invoke", f, f"k-w{window}", asked))
+                recorder.complete(op.complete_as("ok", answer))
+        recorder.observe(AUDITED, window)
+    journal.close()
+    return path
+
+
+def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
+    peaks: list[int] = []
+    for count in (1, 15, 45):  # the first one imports the checkers
+        path = write_history(tmp_path / f"{count}.jsonl.gz", count)
+        tracemalloc.start()
+        result = sunder.check(path)
+        peaks.append(tracemalloc.get_traced_memory()[1])
+        tracemalloc.stop()
+        assert result.checks[0].evidence["windows"] == count
+    assert peaks[2] < 1.2 * peaks[1]
+
+
+def test_the_outline_has_the_counts_and_outages_of_the_whole_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outline, "FIRST_EVENTS", 10)
+    monkeypatch.setattr(outline, "EARLY_FAULTS", 0)
+    monkeypatch.setattr(windows, "WINDOW_NS", 2_000_000_000)
+    path = Path(json.loads(printed([*SIMULATED.split(), "--rate", "200", "--json"]).out)["path"])
+    result, whole = sunder.check(path), read_journal(path / run_files.HISTORY)
+    assert result.verdict == "valid" and len(result.history.client) < len(whole.client) / 3
+    sampled = {each.checker: each.evidence for each in result.checks}
+    clients = whole.with_events(each for each in whole.events if not str(each.process).startswith("auditor"))
+    exact = {each.checker: each.evidence for each in registry.check_all(clients, ["availability", "outages"])}
+    assert sampled["availability"]["phases"] == exact["availability"]["phases"]
+    assert sampled["outages"]["down_seconds"] == exact["outages"]["down_seconds"]
+    assert max(exact["outages"]["down_seconds"].values()) > 1
+
+
+def test_a_run_says_before_its_start_what_windows_cannot_judge() -> None:
+    said = printed([*SIMULATED.split(), "--time", "1s", "--nemesis", "none"]).err
+    assert "judged during the run by lost_writes" in said and "convergence sees only the last keys" in said
+    bank = ["run", "--system", "txdb", "--workload", "bank"]
+    assert "but the workload bank cannot move to new keys" in refused([*bank, "--fail-fast"])
+    assert "GB of memory, because the workload bank" in refused([*bank, "--time", "48h", "--rate", "5000"])
+
+
+@pytest.mark.slow
+def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    words = [
+        "run",
+        "--mutant",
+        "lww-wall-clock",
+        "--workload",
+        "register",
+        "--time",
+        "1h",
+        "--fail-fast",
+        "--seed",
+        "1",
+    ]
+    command = [sys.executable, "-m", "sunder", *words, "--checkers", "linearizability", "--json"]
+    runs = [
+        subprocess.run(command, capture_output=True, text=True, env=environment(), check=False) for _ in "ab"
+    ]
+    assert [each.returncode for each in runs] == [1, 1] and "ANOMALY" in runs[0].stderr
+    one, two = (Path(json.loads(each.stdout)["path"]) for each in runs)
+    assert read_text(one / run_files.HISTORY) == read_text(two / run_files.HISTORY)
+    replay = subprocess.run(
+        [sys.executable, "-m", "sunder", "replay", one], capture_output=True, env=environment(), check=False
+    )
+    assert replay.stdout.startswith(b"REPRODUCED")
+    monkeypatch.setattr(long_runs, "EVENTS_MAX", 100)
+    stretch = inputs.read(one)
+    assert stretch.result is not None and 0 < len(stretch.schedule.ops) <= 60
+    assert stretch.result.anomalies[0].proof[0] in [op.order for op in stretch.schedule.ops]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["killed", "interrupted"])
+def test_a_run_that_was_ended_from_outside_can_be_judged(number: signal.Signals) -> None:
+    command = [sys.executable, "-m", "sunder", *SIMULATED.split(), "--time", "10h"]
+    history = Path("runs/latest") / run_files.HISTORY
+    with subprocess.Popen(
+        command, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as running:
+        wait_for(
+            lambda: (
+                history.exists() and history.stat().st_size > 1_000 and AUDITED.encode() in read_text(history)
+            )
+        )
+        running.send_signal(number)
+        out = running.communicate()[0]  # this also waits for the judge, which has the same pipe
+    assert (b"Interrupted after" in out) == (number == signal.SIGINT)
+    result = sunder.check("runs/latest")
+    assert result.verdict == "unknown" and len(result.history) == len(read_journal(history))
