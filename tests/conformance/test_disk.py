@@ -234,7 +234,8 @@ async def test_a_node_detects_rot_at_its_next_start_and_repairs_it(c: Cluster) -
 @everywhere
 async def test_unreadable_sectors_are_repaired(c: Cluster) -> None:
     keys = await filled(c, 60, b"v" * 300)
-    assert (await c.world.inject(Rot(("n1",), flips=1, unreadable=True, stopped=True))).verified
+    # A single sector may hold none of the values, such as the last one of the log.
+    assert (await c.world.inject(Rot(("n1",), flips=4, unreadable=True, stopped=True))).verified
     assert await c.gone("n1")
     assert (await c.world.inject(ALONE)).verified
     assert (await c.world.inject(MendDisk(("n1",)))).verified

@@ -76,6 +76,8 @@ LIMITS = "--memory-max 150MB --disk-max 100MB --files-max 150"
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
+WINDOWS = "--windows on"
+PLAIN = {**ANYWHERE, **dict.fromkeys(("properties", "backup", "preload", "earlier", "waiver"), ("no",))}
 
 VARIANTS = {
     # Correct
@@ -193,6 +195,11 @@ VARIANTS = {
     # Limits
     "leaks-memory": Variant("invalid", "limit:memory", (ARM,), flags=LIMITS),
     "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS, is_nightly=True),
+    # Windows
+    "none-in-windows": Variant(
+        "valid", faults=(CUT, KILL.replace("3.5s", "5.3s")), needs=PLAIN, flags=WINDOWS
+    ),
+    "forgets-old-keys": Variant("invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, flags=WINDOWS),
 }
 
 Row = tuple[str, dict[str, str]]

@@ -203,6 +203,9 @@ class Node:
                     leaked += [b"x" * 10**7] if DEFECT == "leaks-memory" else [os.pipe() for _ in range(10)]
                     await asyncio.sleep(0.05)
                 await asyncio.Event().wait()
+            case "forgets-old-keys":
+                self.values = {key: held for key, held in self.values.items() if not key.endswith("-w0")}
+                await asyncio.Event().wait()
             case "assertion-of-the-sdk":
                 said = {"hit": True, "must_hit": True, "assert_type": "always", "display_type": "Always"}
                 said |= {"message": "the log has no gap", "id": "the log has no gap", "condition": False}

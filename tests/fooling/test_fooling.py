@@ -14,6 +14,9 @@ import pytest
 from commands import python
 from rows import FEATURES, VARIANTS, Row, pairs, possible, rows
 
+from sunder.harness.worlds.containers.engine import RUN_LABEL, open_engine
+from sunder.harness.worlds.containers.reap import reap_containers
+
 HERE = Path(__file__).parent
 
 CLIENT = """\
@@ -51,7 +54,7 @@ def sunder(folder: Path, *words: str) -> dict:
     return json.loads(ended.stdout)
 
 
-def run(row: Row, folder: Path) -> dict:
+def run(row: Row, folder: Path, more: str = "") -> dict:
     name, chosen = row
     variant, parts = VARIANTS[name], [FEATURES[feature][value] for feature, value in chosen.items()]
     bases = ", ".join(filter(None, [variant.client, *(part.client for part in reversed(parts))]))
@@ -62,7 +65,7 @@ def run(row: Row, folder: Path) -> dict:
     faults = [*(fault for part in parts for fault in part.faults), *variant.faults]
     (folder / "faults.yaml").write_text("".join(f"- {{{fault}}}\n" for fault in faults))
     flags = [SMALL, "--faults faults.yaml" if faults else "--nemesis none", variant.flags]
-    flags += [f"--option defect={name}", *(part.flags for part in parts)]
+    flags += [f"--option defect={name}", *(part.flags for part in parts), more]
     return sunder(
         folder, "run", "--client", "client.py", "--plugin", "own_faults.py", *" ".join(flags).split()
     )
@@ -79,6 +82,24 @@ def test_sunder_is_not_fooled(row: Row, tmp_path: Path) -> None:
     # The saved history alone gives the same verdict, without the client and its faults.
     checked = sunder(tmp_path, "check", ended["path"])
     assert (checked["message"], checked["obligations"]) == (ended["message"], ended["obligations"])
+
+
+@pytest.mark.docker
+def test_fail_fast_keeps_the_containers_of_an_invalid_run_until_they_are_reaped(tmp_path: Path) -> None:
+    _, chosen = next(row for row in rows("none-in-windows") if row[1]["level"] == "linearizable")
+    ended = run(("garbles-values", chosen), tmp_path, "--fail-fast --time 1h")
+    folder = tmp_path / ended["path"]
+    run_id = json.loads((folder / "environment.json").read_text())["run_id"]
+    with open_engine() as client:
+        try:
+            assert ended["verdict"] == "invalid" and len(ended["addresses"]) == 3
+            assert not reap_containers(client, all=False, run=run_id).removed
+            assert len(client.containers.list(filters={"label": f"{RUN_LABEL}={run_id}"})) == 3
+            (folder / "kept").unlink()  # as if sunder had been killed before it found the anomaly
+            reap_containers(client, all=False, run=run_id)
+            assert not client.containers.list(all=True, filters={"label": f"{RUN_LABEL}={run_id}"})
+        finally:
+            reap_containers(client, run=run_id)
 
 
 @pytest.mark.parametrize("name", VARIANTS)
