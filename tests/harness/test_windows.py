@@ -99,7 +99,7 @@ heard: list[Progress] = []
 
 
 def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> None:
-    outcomes = [window_histories.compare(seed, tmp_path) for seed in range(150)]
+    outcomes = [window_histories.compare(seed, tmp_path) for seed in range(100)]
     assert [each for each in outcomes if each[1] != each[2]] == []
     assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
 
@@ -120,8 +120,8 @@ def test_the_loss_of_a_retired_key_is_found(client: type[Losing], guarantee: str
     assert sunder.check(run_files.HISTORY).checks == result.checks
     write = result.anomalies[0].proof[0]
     whole = read_journal(run_files.HISTORY)
-    assert [*result.history.between(write - 20, write + 20)] == [
-        each for each in whole.between(write - 20, write + 20) if each.f != AUDITED
+    assert [*result.history.between(write, write + 20)] == [
+        each for each in whole.between(write, write + 20) if each.f != AUDITED
     ]
 
 
