@@ -81,6 +81,7 @@ def run(kind: type[sunder.Client], guarantee: str = "linearizable", **more: Any)
         heard.append(progress)
 
     heard.clear()
+    LosingLate.phase[0] = ""
     settings: dict[str, Any] = {
         "time_seconds": 2,
         "seed": 1,
@@ -156,6 +157,7 @@ def write_history(path: Path, count: int) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
     peaks: list[int] = []
     for count in (1, 15, 45):  # the first one imports the checkers
@@ -168,6 +170,7 @@ def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
     assert peaks[2] < 1.2 * peaks[1]
 
 
+@pytest.mark.slow
 def test_the_outline_has_the_counts_and_outages_of_the_whole_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outline, "FIRST_EVENTS", 10)
     monkeypatch.setattr(outline, "EARLY_FAULTS", 0)
