@@ -32,9 +32,6 @@ QUANTILE = 0.99
 OPERATIONS_MIN = 100
 """The number of successful operations from which a node has a 99th percentile."""
 
-EMPTY_BYTES = 4096
-"""The size of an empty directory."""
-
 Amount = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
 
@@ -44,7 +41,7 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     memory: Amount | None = None
     """The bytes of anonymous memory of all its processes, including swap. Files in the page cache do not count."""
     disk: Amount | None = None
-    """The bytes that its data directory takes."""
+    """The bytes that the content of its data directory takes."""
     files: Amount | None = None
     """The open file descriptors of all its processes, including sockets."""
     exits: Amount = 0
@@ -192,7 +189,7 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
             obligation, f"no sample shows the {resource.title} of {missing}{advice * (name == 'disk')}"
         )
     top = max(peaks, key=peaks.__getitem__)
-    if name == "disk" and peaks[top] <= EMPTY_BYTES:
+    if name == "disk" and not peaks[top]:
         return mark_unmet(obligation, f"the data directories stayed empty{advice}")
     count = sum(map(len, amounts.values()))
     return mark_met(obligation, f"the highest of {count:,} samples is {resource.text(peaks[top])}, on {top}")

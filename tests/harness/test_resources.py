@@ -72,7 +72,7 @@ def test_a_leaking_process_is_measured_also_while_it_is_paused_and_shared_pages_
         return found
 
     first, same, leaked, forked, dead = asyncio.run(scene())
-    assert (same.files, same.disk) == (first.files, first.disk)
+    assert (same.files, same.disk) == (first.files, 0)
     assert abs(same.memory - first.memory) < MB
     assert 39 * MB < leaked.memory - first.memory < 45 * MB
     assert (leaked.files - first.files, round((leaked.disk - first.disk) / MB)) == (50, 3)

@@ -23,7 +23,7 @@ START = r"""
 [ -z "$usage" ] || exec {usage}<&-
 exec {usage}< <( exec 2>/dev/null
 %(tree)s
-declare -A sizes; sum=0 largest=0 files=0
+declare -A sizes; sum=0 largest=0 files=0 all=
 for each in $tree; do
   [ -z "${sizes[$each]}" ] && read -rd '' status </proc/$each/status
   [[ $status =~ RssAnon:[[:space:]]*([0-9]+).*VmSwap:[[:space:]]*([0-9]+) ]] || continue
@@ -37,7 +37,8 @@ if (( largest * 100 < sum * 95 )); then for each in ${!sizes[@]}; do
     (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] - ${sizes[$each]} ))
 done; fi
 (( sum )) && echo memory $sum; (( files )) && echo files $files
-size=$(timeout -s KILL %(seconds)d du -skx %(directory)s); echo "disk ${size%%%%[!0-9]*}" )
+own=$(stat -c %%b %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skx %(directory)s)
+[[ $own && $all =~ ^[0-9]+ ]] && echo disk $(( BASH_REMATCH - own / 2 )) || echo disk )
 """
 """Starts the measurement. It prints `memory KIB`, `files COUNT` and last `disk KIB` to the descriptor `usage`."""
 
