@@ -26,7 +26,9 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.formation import connections_of
 from sunder.harness.core.world import Output, Summary
+from sunder.harness.judging import run_files
 from sunder.history.alarms import Processes
+from sunder.history.journal import read_journal
 from sunder.workloads import WORKLOADS
 
 CALLS_MAX = 3_000
@@ -65,7 +67,8 @@ server: Server
 
 
 @pytest.fixture(autouse=True)
-def serving() -> Iterator[None]:
+def serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
     global server
     with Server() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -165,11 +168,17 @@ def run(kind: type[sunder.Client], workload: str = "register", **more: Any) -> s
 
     settings: dict[str, Any] = {"rate": math.inf, "time_seconds": 1.5, "concurrency": 4, "lean": True, **more}
     test = sunder.Test(database=Single(), world=Loopback(nodes=1), workload=WORKLOADS[workload], **settings)
-    return sunder.run(test)
+    return sunder.run(test, runs="runs")
+
+
+def read_events(result: sunder.Result) -> list[sunder.Op]:
+    """Returns all events, because the result of a long run has only an excerpt."""
+    assert result.folder is not None
+    return [*read_journal(result.folder / run_files.HISTORY).events]
 
 
 def of_clients(result: sunder.Result) -> list[sunder.Op]:
-    return [op for op in result.history.events if isinstance(op.process, int)]
+    return [op for op in read_events(result) if isinstance(op.process, int)]
 
 
 @pytest.mark.parametrize("client", [Register, Async])
@@ -189,7 +198,7 @@ def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[
     for _, value, _, _ in writes:
         invoked = max(invoked, puts["invoke", value].index)
         assert invoked < puts["ok", value].index
-    assert all(a.time <= b.time for a, b in pairwise(result.history.events))
+    assert all(a.time <= b.time for a, b in pairwise(read_events(result)))
     pids = {pid for _, _, pid, _ in writes} - {os.getpid()}
     assert len(pids) >= 2
     assert not any(Path(f"/proc/{pid}/fd/0").exists() for pid in pids)
@@ -336,6 +345,6 @@ def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
         time_seconds=2,
         seed=1,
     )
-    result = sunder.run(test)
+    result = sunder.run(test, runs="runs")
     counts = Counter(op.type for op in of_clients(result))
     assert counts["ok"] > 100 < counts["fail"] < 1_000
