@@ -44,7 +44,9 @@ def compare_checks(before: Revision, now: Revision, folder: str, history: Path |
     Path(folder, "history.jsonl").symlink_to(history.resolve())
     with history.open("rb") as lines:
         events = sum(1 for _ in lines) - 1
-    first, old, second = (each.cpu_ms("check history.jsonl", folder) / 1e3 for each in (now, before, now))
+    first, old, second = (
+        each.cpu_ms("check --time 1h history.jsonl", folder) / 1e3 for each in (now, before, now)
+    )
     print(
         f"{events:,} events cost {old:.1f} s on {BEFORE}; now {first:.1f} s before that, and {second:.1f} s after"
     )
