@@ -100,7 +100,9 @@ class Timeline:
                 table.asked_ns,
                 table.answered_ns,
             )
-            rows = zip(*(each[first : first + 50_000].tolist() for each in columns), strict=True)
+            rows: Iterable[tuple[int, ...]] = zip(
+                *(each[first : first + 50_000].tolist() for each in columns), strict=True
+            )
             self._count(
                 (nodes[node], types[kind], asked_ns, asked_ns if completed < 0 else answered_ns)
                 for parent, completed, node, kind, asked_ns, answered_ns in rows

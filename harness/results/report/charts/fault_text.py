@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import cast
 
 import msgspec
 
@@ -23,9 +22,7 @@ def read_fault(o: Operation) -> faults.Action | None:
         return None
     try:
         # To convert to the union of all faults would be far slower.
-        fault = cast(
-            "faults.Action", msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
-        )
+        fault = msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
     if isinstance(fault, PointFault) and o.complete is not None:
