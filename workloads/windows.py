@@ -56,7 +56,7 @@ def list_keys(op: Op) -> Iterator[Any]:
     elif isinstance(op.value, list):
         for step in cast("list[Any]", op.value):
             if isinstance(step, list | tuple):
-                yield from cast("list[Any]", step)[1:2]
+                yield from (key for key in cast("list[Any]", step)[1:2] if isinstance(key, str | int))
 
 
 class _InWindows(msgspec.Struct, frozen=True):

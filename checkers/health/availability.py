@@ -14,6 +14,7 @@ from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
+from sunder.checkers.health.outages import kind_of
 from sunder.checkers.verdict import (
     Anomaly,
     Step,
@@ -55,6 +56,9 @@ time. The usual time is the average time between two successes while no fault wa
 AFTER_FAULT = 40
 READ_SHARE_MIN = 0.1
 """Clients read rarely if less than this share of the AFTER_FAULT successful operations after each fault are reads."""
+
+STOPPED_NS = 60_000_000_000
+"""In a long run, a kind of operation has stopped working if it did not succeed for this time at the end."""
 
 KINDS = ("ok", "fail", "info")
 
@@ -115,6 +119,7 @@ class Availability:
             untested
             or _struck_too_late(history)
             or _too_little(by_phase, during, after, faults=bool(windows))
+            or _stopped_working(history)
             or _unread(history, served)
             or _unchosen(history)
             or _read_too_late(history)
@@ -193,6 +198,33 @@ def _struck_too_late(history: History) -> str:
     _, struck_ns = find_strike(history, faults[0]) or (0, faults[0].invoke.time)
     seconds = (struck_ns - faults[0].invoke.time) / 1e9
     return f"nothing was tested, because the first fault took {seconds:.1f} s to inject, and {reasons[0]}"
+
+
+def _stopped_working(history: History) -> str:
+    """Names a kind of operation that stopped succeeding during a run in windows, as writes do in a full database.
+
+    Shares cannot show this, because a long run has many earlier successes, and failing clients slow down.
+    """
+    heal = history.phases.get("heal")
+    if heal is None or not history.header.windows:
+        return ""
+    # A fault that lasts until the end explains the time since it began.
+    last = [op for op in history.nemesis if op.index < heal and op.type == "ok"][-1:]
+    end_ns = next((op.invoke.time for op in last if not op.invoke.meta.get("heal")), history.event(heal).time)
+    served_ns, refused_ns, counts = dict[str, int](), dict[str, int](), Counter[str]()
+    for op in history.client:
+        if op.parent is None and isinstance(op.process, int):
+            times, kind = served_ns if op.type == "ok" else refused_ns, kind_of(op) if op.f == "txn" else op.f
+            times[kind] = max(times.get(kind, 0), op.end_ns)
+            counts[kind] += history.weigh(op) * (op.type == "ok")
+    for kind, since_ns in served_ns.items():
+        usual_ns = since_ns / max(1, counts[kind])
+        if min(end_ns, refused_ns.get(kind, 0)) - since_ns >= max(STOPPED_NS, IDLE_GAP * usual_ns):
+            return (
+                f"no {kind} succeeded after {since_ns / 1e9:,.0f} s, so the rest of the run tested too little: "
+                "see the errors of these operations in the report"
+            )
+    return ""
 
 
 def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:

@@ -113,7 +113,7 @@ class Outages:
         allowed: float | None = get_guarantee_options(history, self.name).get("seconds_max")
         shortest_ns = OUTAGE_NS_MIN if allowed is None else min(OUTAGE_NS_MIN, int(allowed * 1e9))
         faults = _faults(history)
-        operations = [op for op in history.client if op.parent is None and op.complete is not None]
+        operations = [*_list_requests(history)]
         complete = list(_outages(history, operations, shortest_ns))
         longest = _longest(faults, complete, shortest_ns)
         for only, asked in _kinds(operations).items():
@@ -168,6 +168,18 @@ class Outages:
             undecided = _explain_unmeasured_outage(history, operations, faults, allowed)
         judged = allowed is not None and bool(history.header.families)
         return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged)
+
+
+def _list_requests(history: History) -> Iterator[Operation]:
+    """Yields the completed operations, except failed final reads of a key that another node has served.
+
+    The harness repeats those for a long time, also through nodes that never serve reads, such as standbys.
+    """
+    done = [op for op in history.client if op.parent is None and op.complete is not None]
+    served = {op.key: op.end for op in reversed(done) if op.type == "ok" and op.invoke.meta.get("final")}
+    for op in done:
+        if op.type == "ok" or not op.invoke.meta.get("final") or op.end < served.get(op.key, sys.maxsize):
+            yield op
 
 
 def _faults(history: History) -> list[Fault]:

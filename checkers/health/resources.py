@@ -19,7 +19,7 @@ from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
 from sunder.checkers.verdict import Anomaly, Proof, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
-from sunder.history.op import PROBE, Header
+from sunder.history.op import Header
 
 OBSERVATION = "resources"
 
@@ -147,22 +147,6 @@ def list_points(samples: Sequence[tuple[Operation, Usage]], resource: str) -> li
 
 
 # Limits
-
-
-def find_broken_limits(header: Header, op: Operation) -> list[Anomaly]:
-    """Returns an anomaly for each limit that one new operation breaks. It is cheap, and accepts any operation.
-
-    The limit for latency concerns the whole run, so no single operation breaks it.
-    """
-    given = header.guarantees.get(Resources.name)
-    if not given or op.f != OBSERVATION or op.process != PROBE or op.type != "ok":
-        return []
-    try:
-        limits = msgspec.convert(given, ResourceGuarantee).by_resource()
-        sample = op, msgspec.convert(op.value, Usage)
-    except msgspec.ValidationError:  # the checker says what is wrong
-        return []
-    return [each for name in SAMPLED if name in limits for each in _excesses([sample], name, limits[name])]
 
 
 def _excesses(samples: Sequence[tuple[Operation, Usage]], name: str, limit: int) -> Iterator[Anomaly]:

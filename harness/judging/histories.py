@@ -337,6 +337,10 @@ def check_file(
             raise UsageError(f"{file}: {problem}") from None
 
 
+EVENT_SECONDS = 0.0005
+"""Each event of a run in windows adds this to the time limit. That is many times what it needs."""
+
+
 def _check_windows(
     file: Path,
     header: Header,
@@ -347,7 +351,7 @@ def _check_windows(
     allowed: ResourceLimits,
     show: Show,
 ) -> Result | None:
-    """Judges a run in windows in bounded memory, however long that takes. Returns None if a checker needs the whole history."""
+    """Judges a run in windows in bounded memory, with a time limit that grows. Returns None if a checker needs the whole history."""
     from sunder.harness.judging.windows import can_judge_windows, judge_windows
 
     with allowed.step("read"):
@@ -355,11 +359,17 @@ def _check_windows(
     header = verdicts.prepare_header(found.history.header, checkers or found.judged_by, waived)
     if not all(map(can_judge_windows, header.checkers)):
         return None
+    counted = 0
+
+    def note(events: int) -> None:
+        nonlocal counted
+        allowed.extend((events - counted) * EVENT_SECONDS)
+        counted = events
+        show(f"judging {file}: {events:,} events")
+
     try:
-        with allowed.unlimited_step("windows"):
-            decision, history = judge_windows(
-                file, header, progress=lambda n: show(f"judging {file}: {n:,} events")
-            )
+        with allowed.step("windows"):
+            decision, history = judge_windows(file, header, progress=note)
     except Malformed as problem:
         raise UsageError(f"{file}: {problem}") from None
     _refuse_truncated(file, history, partial=partial)

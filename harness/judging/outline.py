@@ -9,7 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from sunder.checkers.health.outages import OUTAGE_NS_MIN, kind_of
+from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header, Op
@@ -27,8 +27,9 @@ EARLY_FAULTS, AFTER_FAULT = 40, 200
 GAP_FACTOR = 10
 """A time without success is kept only if it is this many times as long as usual."""
 
-WAITING_NS = 500_000_000
-"""The time between two operations that are kept during an outage."""
+WAITING_NS = SILENCE_NS_MAX // 4
+"""During an outage, one operation is kept in this time, and so are all that take longer, and those around a longer pause.
+Otherwise, the clients would seem to be silent, which ends an outage."""
 
 FREQUENT = frozenset({"hints", "digest"})
 FREQUENT_MAX = 4_000
@@ -63,9 +64,12 @@ class _Service:
             self.waiting.clear()
 
     def wait(self, op: Operation, now_ns: int, client: Any) -> None:
+        latest = self.waiting.get(None)
+        if latest is not None and now_ns - latest.end_ns >= WAITING_NS:
+            self.waiting[None, latest.index] = latest
         if client not in self.waiting:
             self.waiting[client], self._waited_ns = op, now_ns
-        elif now_ns - self._waited_ns >= WAITING_NS:
+        elif now_ns - min(self._waited_ns, op.invoke.time) >= WAITING_NS:
             self.waiting[None, op.index], self._waited_ns = op, now_ns
         else:
             self.waiting[None] = op  # the latest one

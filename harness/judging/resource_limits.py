@@ -132,15 +132,10 @@ class ResourceLimits:
             self._within = False
             self.spent[name] = round(time.perf_counter() - begun, 6)
 
-    @contextmanager
-    def unlimited_step(self, name: str) -> Generator[None]:
-        """Measures a step whose time does not count, because it grows only in proportion to the history."""
-        begun = time.monotonic()
-        try:
-            yield
-        finally:
-            self.spent[name] = round(time.monotonic() - begun, 6)
-            self._began += self.spent[name]
+    def extend(self, seconds: float) -> None:
+        """Allows more time for the current history. Raises OverBudget if the time is used up even so."""
+        self._began += seconds
+        self._over(signal.SIGALRM, None)
 
     def too_little(self, problem: OverBudget | MemoryError) -> str:
         """Returns the reason why judging stopped."""

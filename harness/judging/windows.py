@@ -193,7 +193,9 @@ class WindowJudge:
         known = {name: self._sum_up(name) for name in self._checkers}
         observations = _restrict(self._outline.list_observations(), _keys_in(latest))
         for verdict in registry.check_all(Excerpt(self._header, [*observations, *latest]), names):
-            known[verdict.checker] = verdict
+            earlier = [f"{verdict.checker} before the last windows"] * (len(self._windows) > LAST_WINDOWS + 1)
+            not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
+            known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if name in registry.OF_EVERY_SYSTEM]
         known |= {verdict.checker: verdict for verdict in registry.check_all(outline, others)}
         decision = verdicts.conclude(outline, [known[name] for name in needed if name in known], failure)
@@ -448,11 +450,17 @@ def _restrict(observations: Iterable[Op], keys: Collection[Any]) -> Iterator[Op]
             yield replace(event, value={key: value[key] for key in keys if key in value})
         elif event.f == "hints" and type(value) is list:
             hints = cast("list[Any]", value)
-            yield replace(
-                event, value=[h for h in hints if type(h) is not list or any(k in keys for k in h[1:2])]
-            )
+            yield replace(event, value=[hint for hint in hints if not _is_for_other_key(hint, keys)])
         else:
             yield event
+
+
+def _is_for_other_key(hint: Any, keys: Collection[Any]) -> bool:
+    match hint:
+        case [_, str() | int() as key, *_]:
+            return key not in keys
+        case _:
+            return False
 
 
 def _is_last_read(op: Operation) -> bool:

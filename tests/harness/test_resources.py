@@ -17,7 +17,7 @@ from commands import printed
 from local_shell import LocalShell
 
 import sunder
-from sunder.checkers.health.resources import Point, Usage, find_broken_limits, find_growth
+from sunder.checkers.health.resources import Point, Usage, find_growth
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.worlds.nodes import usage
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
@@ -158,7 +158,7 @@ def test_growth_is_reported_in_spite_of_a_restart_and_breaks_no_obligation():
     assert found.evidence["summary"].startswith("still growing at the end: open files of n1 by 299 an hour")
 
 
-def test_a_limit_is_broken_by_the_same_sample_during_the_run_and_afterwards():
+def test_a_limit_is_broken_by_the_first_sample_above_it():
     history = soak(leak_with_a_restart, files_max=100, memory_bytes_max=60 * MB)
     decision = judge(history)
     assert decision.message == (
@@ -168,9 +168,6 @@ def test_a_limit_is_broken_by_the_same_sample_during_the_run_and_afterwards():
         "limit:memory": "met",
         "limit:files": "broken",
     }
-    early = next(each for op in history.operations for each in find_broken_limits(history.header, op))
-    [[late]] = [each.anomalies for each in decision.checks if each.fails]
-    assert (early.message, early.witness) == (late.message, late.witness)
 
 
 @pytest.mark.parametrize(("slow_minutes", "status"), [(0.25, "met"), (1, "broken")])

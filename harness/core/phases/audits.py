@@ -1,7 +1,8 @@
 """Reads the keys of windows that the clients have left, because a lost write shows only when somebody reads it.
 
-Each key is read when its window retires. If a fault strikes at about this time, it is read again after the heal. A sample
-of all old keys is read once more at the end of the run, because old data gets lost too.
+Each key is read when its window retires, and again half a minute later, because the first answer may have been stale.
+If a fault strikes in between, the second read follows its heal. A sample of all old keys is read once more at the end of
+the run, because old data gets lost too.
 """
 
 import asyncio
@@ -42,6 +43,9 @@ BACKLOG_MAX = 3
 WAITING_MAX = 1_000
 TRANSACTION_KEYS_MAX = 100
 """Transactions use thousands of keys in a window. Only this many of them are read."""
+
+ROUNDS_MAX = 3
+"""The sample ends when this many rounds through all nodes have read no key."""
 
 KEYS_PER_READER = 50
 COMPARED_KEYS_MAX = 600
@@ -94,9 +98,13 @@ class Audits:
 
     async def read_old_keys(self) -> None:
         """Reads the sample. Then chooses the keys for the final reads, including those that could not be read now."""
-        waiting = [key for window in self._waiting for key in window.keys]
-        keys = [*dict.fromkeys([*waiting, *sorted(key for _, key in self._sample)])]
-        unread = await self._read(keys)
+        waiting = [key for window in (*self._waiting, *self._recent) for key in window.keys]
+        unread = [*dict.fromkeys([*waiting, *sorted(key for _, key in self._sample)])]
+        failures = 0
+        while unread and failures < ROUNDS_MAX:
+            await self._world.sleep(LOOK_NS * failures)
+            before, unread = unread, await self._read(unread)
+            failures = failures + 1 if len(unread) == len(before) else 0
         self._session.recorder.observe(AUDITED, self._last_retired)
         chosen = [*self._windows.final_keys, *await self._list_unfinished(), *unread[:COMPARED_KEYS_MAX]]
         self._windows.final_keys = [*dict.fromkeys(chosen)]
@@ -135,8 +143,7 @@ class Audits:
         now_ns, session = self._world.now_ns(), self._session
         is_calm = not session.nemesis.standing and now_ns - self._windows.disturbed_ns >= CALM_NS
         while self._recent and (not is_calm or now_ns - self._recent[0].time_ns > RECENT_NS):
-            window = self._recent.popleft()
-            self._waiting += [] if is_calm else [window]
+            self._waiting.append(self._recent.popleft())
         if not self._waiting or not (is_calm or now_ns - self._waiting[0].time_ns > PATIENCE_NS):
             return False
         window = self._waiting.popleft()
@@ -156,7 +163,8 @@ class Audits:
         return False
 
     def _hear(self, *, waits: bool) -> None:
-        if not self._windows.anomaly and (anomaly := self._windows.follower.find_anomaly(waits=waits)):
+        anomaly = self._windows.follower.find_anomaly(waits=waits)  # raises an error if the judge has died
+        if anomaly != self._windows.anomaly:
             self._windows.anomaly = anomaly
             report_progress(self._session)
             if self.has_stopped_run:
@@ -177,12 +185,13 @@ class Audits:
         readers = (
             1 if self._session.test.world.deterministic else min(READERS, len(keys) // KEYS_PER_READER + 1)
         )
-        await asyncio.gather(*(self._read_some(waiting) for _ in range(readers)))
+        await asyncio.gather(*(self._read_some(waiting, reader) for reader in range(readers)))
         return [*waiting]
 
-    async def _read_some(self, waiting: deque[str]) -> None:
+    async def _read_some(self, waiting: deque[str], reader: int) -> None:
+        """Begins at another node for each reader, because a single node may have lost old data."""
         session, nodes = self._session, self._world.nodes
-        at = nodes.index(session.recorder.answered) if session.recorder.answered in nodes else 0
+        at = reader + (nodes.index(session.recorder.answered) if session.recorder.answered in nodes else 0)
         failures = 0
         while waiting and failures < len(nodes) and (self._goes_on or session.recorder.phase == "final"):
             # Each connection is a session of its own, because it may see older data than the one before it.
