@@ -53,8 +53,8 @@ def list_keys(op: Op) -> Iterator[Any]:
     """Yields the keys that an operation uses."""
     if op.f != "txn":
         yield op.key
-    elif isinstance(op.value, list):
-        for step in cast("list[Any]", op.value):
+    elif type(steps := op.value) is list:
+        for step in cast("list[Any]", steps):
             if isinstance(step, list | tuple):
                 yield from (key for key in cast("list[Any]", step)[1:2] if isinstance(key, str | int))
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
@@ -102,6 +102,9 @@ class _Window:
         self.verdicts: dict[str, Verdict] = {}
         """Only those that are not valid."""
         self.had_companions = False
+
+    def list_places(self) -> list[tuple[int, int]]:
+        return [*zip(self.places[::2], self.places[1::2], strict=True)]
 
     def is_invalid(self, checker: str) -> bool:
         return checker in self.verdicts and self.verdicts[checker].valid is Valid.INVALID
@@ -267,18 +270,20 @@ class WindowJudge:
 
     def _fetch(self, window: _Window) -> list[Op]:
         """Returns all events of a window. Reads those from the file that have left the memory."""
+        return self._read_places({window.number: window.list_places()}) + window.events
+
+    def _read_places(self, places: Mapping[int, Sequence[tuple[int, int]]]) -> list[Op]:
+        """Returns the events of these windows in these places. Reads no part of the file twice."""
         found: list[Op] = []
-        for first, last in zip(window.places[::2], window.places[1::2], strict=True):
-            depths: dict[Process, int] = {}
-            for event in self._stream.read_again(first, last):
-                depth = depths.get(event.process, 0)
-                is_call = event.type == "invoke"
-                if depth or (
-                    is_call and _find_window(event) == window.number and event.process not in HARNESS
-                ):
+        depths: dict[Process, int] = {}
+        for span in _merge_ranges(chain(*places.values())):
+            for event in self._stream.read_again(*span):
+                depth, is_call = depths.get(event.process, 0), event.type == "invoke"
+                own = places.get(_find_window(event), ()) if is_call and event.process not in HARNESS else ()
+                if depth or (own and any(first <= event.index <= last for first, last in own)):
                     depths[event.process] = depth + (1 if is_call else -1)
                     found.append(event)
-        return found + window.events
+        return found
 
     def _fetch_latest(self) -> list[Op]:
         numbers = {*sorted(self._windows)[-LAST_WINDOWS:], NO_WINDOW} & self._windows.keys()
@@ -407,12 +412,12 @@ class WindowJudge:
             for each in anomalies[:EXPLAINED_MAX]
             for index in each.witness
         )
-        wanted = [*ranges, *((index, index) for each in anomalies for index in each.witness)]
-        events: list[Op] = []
-        for window in self._windows.values():
-            places = [*zip(window.places[::2], window.places[1::2], strict=True)]
-            if own := [(a, b) for a, b in wanted if any(a <= last and first <= b for first, last in places)]:
-                events += _select_overlapping(self._fetch(window), own)
+        wanted = _merge_ranges([*ranges, *((index, index) for each in anomalies for index in each.witness)])
+        places = {
+            number: [(a, b) for a, b in window.list_places() if any(a <= d and c <= b for c, d in wanted)]
+            for number, window in self._windows.items()
+        }
+        events = _select_overlapping(self._read_places(places), wanted)
         found = self._outline.excerpt(events)
         found.complete_ranges = _merge_ranges([*found.complete_ranges, *ranges])
         found.torn = self._stream.torn
