@@ -111,6 +111,7 @@ _OBSERVED = {
     "exchanged": _event(int, _Looked),
     "homes": _event(dict[str, list[str]], _Looked),
     "quorums": _event(dict[str, int], _Looked),
+    "absent": _event(dict[str, str], _Looked),
     "ranges": _event(dict[str, list[str]], _Looked),
 }
 """Maps each kind of observation to the type of its successful completion."""

@@ -309,8 +309,9 @@ def _choice(values: tuple[Any, ...]) -> Form:
     known = {_word(value): value for value in values}
 
     def read(value: Any) -> Any:
-        # YAML reads `off` without quotes as False, so undo this.
-        word = "off" if value is False and "off" in known else _word(value)
+        # YAML reads `on` and `off` without quotes as True and False, so undo this.
+        switch = "on" if value is True else "off" if value is False else None
+        word = switch if switch is not None and switch in known else _word(value)
         if word in known:
             return known[word]
         raise ValueError(f"choose one of {', '.join(known)}")

@@ -71,6 +71,8 @@ def _list_checkers(test: Test) -> list[str]:
 
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
+    if test.fail_fast and test.windows is False:
+        yield "--fail-fast needs windows to judge the run while it lasts: leave out --windows off"
     if test.schedule is not None or uses_windows(test):
         return
     if test.fail_fast or test.windows:

@@ -363,9 +363,9 @@ def _check_windows(
 
     def note(events: int) -> None:
         nonlocal counted
+        show(f"judging {file}: {events:,} events")
         allowed.extend((events - counted) * EVENT_SECONDS)
         counted = events
-        show(f"judging {file}: {events:,} events")
 
     try:
         with allowed.step("windows"):

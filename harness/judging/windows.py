@@ -196,7 +196,8 @@ class WindowJudge:
         known = {name: self._sum_up(name) for name in self._checkers}
         observations = _restrict(self._outline.list_observations(), _keys_in(latest))
         for verdict in registry.check_all(Excerpt(self._header, [*observations, *latest]), names):
-            earlier = [f"{verdict.checker} before the last windows"] * (len(self._windows) > LAST_WINDOWS + 1)
+            is_partial = verdict.judged and len(self._windows.keys() - {NO_WINDOW}) > LAST_WINDOWS
+            earlier = [f"{verdict.checker} before the last windows"] * is_partial
             not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if name in registry.OF_EVERY_SYSTEM]

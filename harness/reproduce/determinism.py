@@ -101,8 +101,10 @@ _POOLED_BYTES_MAX = 512
 
 def digest(result: Result) -> dict[str, str]:
     """Returns everything that a run produced, by name. All values must be equal for all runs with the same seed."""
+    # Of a run in windows, only an excerpt is in memory.
+    history = result.recorded.journal or msgspec.json.Encoder().encode_lines(result.history.events)
     return {
-        "the history": result.recorded.journal.decode("utf-8", "replace"),
+        "the history": history.decode("utf-8", "replace"),
         **{f"the verdict of {v.checker}": msgspec.json.encode(v).decode() for v in result.checks},
         "the hash of all messages and disk writes": result.recorded.trace or "",
     }

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import os
 import signal
+import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from commands import printed
+from commands import printed, refused
 from test_max_rate import Register, serving  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from test_windows import SIMULATED, Losing, LosingLate, _short_windows, run  # noqa: F401  # pyright: ignore
 
@@ -23,7 +25,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.history.journal import Journal, read_journal
 from sunder.history.op import NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.windows import AUDITED, is_auditor, window_of
+from sunder.workloads.windows import is_auditor, window_of
 
 PATH = Path("history.jsonl.gz")
 
@@ -121,15 +123,18 @@ def test_a_database_that_stops_accepting_writes_is_not_valid(refusals: int, verd
     assert found.valid == verdict and ("no put succeeded after 50 s" in found.reason) == (verdict != "valid")
 
 
-def test_a_file_cannot_escape_the_time_limit_by_claiming_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_cannot_escape_the_time_limit_by_claiming_windows() -> None:
     script = Script()
-    for _ in range(300):  # each time, the whole window is judged again
-        script.send("put", "ok", 0.5)
-        script.recorder.observe(AUDITED, 0)
+    script.send("put", "ok", 0.5)
     script.journal.close()
-    monkeypatch.setattr(histories, "EVENT_SECONDS", 0)
+
+    def dawdle(text: str) -> None:
+        time.sleep(0.3)
+
     with pytest.raises(OverBudget):
-        histories.check_file(PATH, allowed=ResourceLimits(seconds=0.2))
+        histories.check_file(
+            PATH, allowed=ResourceLimits(seconds=0.2), progress=lambda file: nullcontext(dawdle)
+        )
 
 
 def test_a_transaction_with_a_list_as_its_key_causes_no_traceback() -> None:
@@ -148,6 +153,7 @@ def test_each_key_is_read_twice_so_that_stale_answers_do_not_pile_up(monkeypatch
     history = read_journal(Path(json.loads(said)["path"]) / run_files.HISTORY)
     reads = [op for op in history.client if is_auditor(op.process) and op.index < history.phases["heal"]]
     assert [op.key for op in reads].count(reads[0].key) == 2
+    assert "convergence before the last windows" in said
 
 
 class Flaky(Register):
@@ -184,3 +190,19 @@ def test_the_death_of_the_judge_ends_the_run_also_after_an_anomaly(monkeypatch: 
     with pytest.raises(JudgeFailed):
         run(Losing, time_seconds=600)
     assert [*read_journal(run_files.HISTORY).phases] == ["safety"]
+
+
+def test_fail_fast_does_not_overrule_windows_off() -> None:
+    assert "leave out --windows off" in refused(["run", "--fail-fast", "--windows", "off"])
+
+
+def test_a_malformed_list_of_absent_nodes_is_refused() -> None:
+    script = Script()
+    script.recorder.observe("absent", ["n1"])
+    with pytest.raises(sunder.UsageError):
+        script.judge("availability")
+
+
+def test_a_settings_file_may_say_on_without_quotes() -> None:
+    Path("long.yaml").write_text("windows: on\nworkload: bank\nsystem: txdb\n")
+    assert "--windows judges the run while it lasts" in refused(["run", "--config", "long.yaml"])
