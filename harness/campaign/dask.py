@@ -24,6 +24,7 @@ from sunder.harness.campaign.scheduler import LOOK_SECONDS, RunJobs, Scheduler, 
 from sunder.harness.campaign.versions import Repeats
 from sunder.harness.campaign.worker import Request
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.processes import count_cores
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.confidence import Rate
@@ -68,7 +69,7 @@ def connect_machines(address: str | None, tell: Callable[[str], None]) -> Genera
     `tell` receives messages for the user. Raises UsageError if the cluster cannot be used.
     """
     if address is None:
-        yield Machines(pool.run_jobs, versions.repeats, pool.default_workers)
+        yield Machines(pool.run_jobs, versions.repeats, count_cores)
         return
     if not re.fullmatch(r"\w+://\S+:\d+", address):
         raise UsageError(
