@@ -73,10 +73,8 @@ def _find_false_concurrency(graph: Graph, replies: list[Reply], wrong: Findings)
         if not (ancestors := covers.find_replaced(reply.ids, reply.ids)):
             continue
         here = set(reply.ids)
-        new, before = (
-            here - before,
-            here,
-        )  # the others were in the previous reply, so they are already compared
+        new = here - before  # the others were in the previous reply, so they are already compared
+        before = here
         for ancestor in ancestors:
             for write in here if ancestor in new else new:
                 pair = write, ancestor

@@ -10,7 +10,7 @@ from sunder.checkers.dynamo.siblings import Siblings
 from sunder.checkers.registers import lost_writes
 from sunder.checkers.registers.lost_writes import LostWrites
 from sunder.checkers.registers.resurrection import Resurrection
-from sunder.checkers.registers.version_graph import Graph, Reply
+from sunder.checkers.registers.version_graph import Descent, Graph, Reply
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -99,7 +99,7 @@ def test_values_written_blindly_are_not_compared_pair_by_pair(monkeypatch: pytes
     def asked(*_: object) -> bool:
         pytest.fail("a pair was compared")
 
-    monkeypatch.setattr(siblings.Descent, "__call__", asked)
+    monkeypatch.setattr(Descent, "__call__", asked)
     events: list[Op] = []
     for i in range(200):
         put = Op(0, "invoke", "put", "x", i)
