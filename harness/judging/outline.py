@@ -7,7 +7,7 @@ few inside it, are kept too. So the outline grows with the number of faults, and
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, cast
 
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
 from sunder.history.excerpt import Excerpt
@@ -88,8 +88,9 @@ class Outline:
     def __init__(self, header: Header) -> None:
         self._header = header
         guarantee: Any = header.guarantees.get("outages")
-        seconds: Any = guarantee.get("seconds_max") if type(guarantee) is dict else None
-        self._limit_ns = seconds * 1e9 if type(seconds) in (int, float) else float("inf")
+        options = cast("dict[str, object]", guarantee) if isinstance(guarantee, dict) else {}
+        seconds = options.get("seconds_max")
+        self._limit_ns = min(seconds, 1e9) * 1e9 if isinstance(seconds, int | float) else float("inf")
         clients = header.config.get("concurrency")
         self._clients = clients if isinstance(clients, int) and clients > 0 else 1 << 62
         self.harness_events: list[Op] = []

@@ -220,7 +220,7 @@ class WindowJudge:
                 elif stack[-1].f == event.f:
                     stack.pop()
                 else:
-                    [*match_events([event])]  # raises Malformed, unless the event completes nothing
+                    _ = [*match_events([event])]  # raises Malformed, unless the event completes nothing
                     continue
                 window.events.append(event)
                 if not stack:
@@ -241,7 +241,7 @@ class WindowJudge:
                 window.running += 1
                 running[process] = window, [event]
             else:
-                [*match_events([event])]
+                _ = [*match_events([event])]
         outline.add_operations(finished)
 
     def _enter_window(self, invocation: Op) -> _Window:
@@ -296,7 +296,7 @@ class WindowJudge:
     def _judge(self, window: _Window) -> None:
         new, is_first = window.events, not window.places
         is_given_up = window in self._invalid[EXPLAINED_MAX:] and all(map(window.is_invalid, self._checkers))
-        reads = [] if is_first else pair_events(new)
+        reads = () if is_first else pair_events(new)
         self._reads_again += sum(op.type == "ok" and op.parent is None and _is_last_read(op) for op in reads)
         if is_first or not (is_given_up or (not window.verdicts and _repeat_answers(reads, window.answers))):
             self._check(window, self._fetch(window))
