@@ -58,7 +58,7 @@ class MemoryJournal:
 
     def __init__(self, header: Header) -> None:
         self._encode = msgspec.json.Encoder().encode_lines
-        self._lines = bytearray(self._encode([header]))
+        self._lines: bytearray = bytearray(self._encode([header]))
         self.listener: Callable[[Sequence[Op]], None] | None = None
         """Receives all events that are appended."""
 

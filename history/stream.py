@@ -26,7 +26,7 @@ class _Cursor:
         self.is_plain = not is_compressed
         self.index = index
         """The index of the next event."""
-        self.rest = b""
+        self.rest: bytes = b""
         """Text that was read, but not decoded."""
 
     def take_header(self) -> Header:

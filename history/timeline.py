@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from operator import add
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, cast, Protocol
 
 from sunder.history.op import Op
 
@@ -100,9 +100,8 @@ class Timeline:
                 table.asked_ns,
                 table.answered_ns,
             )
-            rows: Iterable[tuple[int, ...]] = zip(
-                *(each[first : first + 50_000].tolist() for each in columns), strict=True
-            )
+            parts = [each[first : first + 50_000].tolist() for each in columns]
+            rows = cast("Iterable[tuple[int, ...]]", zip(*parts, strict=True))
             self._count(
                 (nodes[node], types[kind], asked_ns, asked_ns if completed < 0 else answered_ns)
                 for parent, completed, node, kind, asked_ns, answered_ns in rows
