@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from operator import add
-from typing import TYPE_CHECKING, NamedTuple, cast, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
 
 from sunder.history.op import Op
 

@@ -8,6 +8,7 @@ import gc
 import mmap
 import os
 import signal
+import threading
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
@@ -39,6 +40,7 @@ class Follower:
         self._path = path
         self._pid = 0
         self._anomaly = ""
+        self._turn = threading.Lock()
 
     def start(self) -> None:
         self._shared = mmap.mmap(-1, 8)
@@ -88,12 +90,10 @@ class Follower:
             self._pid = 0
 
     def _ask(self, method: str, *arguments: Any) -> Any:
-        self._send((method, arguments))
-        while (answer := self._receive())[:2] != (
-            ANSWER,
-            method,
-        ):  # an interrupt may have left an earlier answer
-            pass
+        with self._turn:  # after an interrupt, another thread may still wait for its answer
+            self._send((method, arguments))
+            while (answer := self._receive())[:2] != (ANSWER, method):
+                pass
         return answer[2]
 
     def _send(self, message: Any) -> None:
