@@ -47,7 +47,7 @@ def judged(events: list[Op], level: str = "strict-serializable", *, timed: bool 
     return Counter(plain.evidence["anomalies"])
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [200, pytest.param(500, marks=pytest.mark.nightly)])
 def test_random_histories_get_the_same_verdict_at_every_level(count: int) -> None:
     seen: Counter[str] = Counter()
     names = list(LEVELS)
