@@ -84,7 +84,6 @@ VARIANTS = {
     "none": Variant(
         "valid",
         faults=(AWAIT_ARM, ARM, COMPACT, CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s"),
-        flags=LIMITS,
     ),
     # The database raises an alarm
     "aborts": Variant("invalid", "node:n3", (ARM,)),
@@ -197,7 +196,7 @@ VARIANTS = {
     "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS, is_nightly=True),
     # Windows
     "none-in-windows": Variant(
-        "valid", faults=(CUT, KILL.replace("3.5s", "5.3s")), needs=PLAIN, flags=WINDOWS
+        "valid", faults=(CUT, KILL.replace("3.5s", "5.3s")), needs=PLAIN, flags=f"{WINDOWS} {LIMITS}"
     ),
     "forgets-old-keys": Variant("invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, flags=WINDOWS),
 }
