@@ -14,7 +14,8 @@ from typing import NamedTuple
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
 
-ROOT = Path(__file__).parents[1]
+TESTS = Path(__file__).parent
+ROOT = TESTS.parent
 
 
 class Printed(NamedTuple):

@@ -56,7 +56,7 @@ CODE = bytes.fromhex(
     0000000000000000000000000000000000000000000000000000000000000000
     """
 )
-"""The machine code of the assembly program `clock.s`. tests/harness/test_clocks.py checks that they match."""
+"""The machine code of the assembly program `clock.s`. tests/harness/worlds/nodes/test_clocks.py checks that they match."""
 ENTRIES = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 84, "__vdso_time": 129}
 TURN = 168
 """The offset of `turn` in `CODE`. `CODE` has two slots for clock settings, and `turn` says which one is in use. A change

@@ -1,0 +1,518 @@
+"""Tests the command line: exit codes, error messages, and what goes to standard output."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import signal
+import subprocess
+import sys
+import threading
+import warnings
+import weakref
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import click
+import docker.errors
+import large
+import pytest
+import reference
+import requests
+from commands import ROOT, printed, refused
+
+from sunder.__main__ import interrupt_again
+from sunder.harness.cli.commands import run
+from sunder.harness.cli.main import COMMANDS, call, commands
+from sunder.harness.common import screen
+from sunder.harness.config.configuration import REGISTRIES
+from sunder.harness.judging import run_files
+from sunder.harness.planted_bugs.apply import Variant
+from sunder.history.journal import read_text
+
+pytestmark = pytest.mark.usefixtures("fake")
+
+LATEST = Path("runs/latest")
+
+
+def lines(text: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in text.splitlines()]
+
+
+@pytest.mark.parametrize(("seed", "code", "word"), [(1, 0, "VALID"), (7, 1, "INVALID"), (8, 2, "UNKNOWN")])
+def test_a_run_ends_with_its_verdict_report_and_the_command_that_repeats_it(
+    seed: int, code: int, word: str
+) -> None:
+    out, err = printed(["run", "--seed", str(seed)], code)
+    assert out.splitlines()[0].startswith(f"{word}  ")
+    assert f"repeat   sunder run --seed {seed}\n" in out
+    report = next(line.split(maxsplit=1)[1] for line in out.splitlines() if line.startswith("report"))
+    assert Path(report).is_file()
+    assert f"seed {seed}" in err
+
+
+def test_a_red_run_shows_its_witness() -> None:
+    out, _ = printed(["run", "--seed", "7"], 1)
+    assert "    lost_writes: write 1 of x was acknowledged and is not read" in out.splitlines()
+    assert any("add 1 to x" in line for line in out.splitlines()[2:])
+
+
+def test_a_random_seed_is_printed_and_repeats_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The fake runner crashes or hangs with some seeds, but not with this one.
+    monkeypatch.setattr(secrets, "randbits", lambda bits: 4200)  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
+    outcome = json.loads(printed(["run", "--json"]).out)
+    assert outcome["seed"] == 4200
+    assert outcome["command"] == "sunder run --seed 4200"
+
+
+def test_json_is_one_line_and_nothing_else_on_standard_output() -> None:
+    (outcome,) = lines(printed(["run", "--seed", "7", "--json"], 1).out)
+    assert (outcome["verdict"], outcome["seed"]) == ("invalid", 7)
+    assert outcome["results"]["lost_writes"]["valid"] == "invalid"
+    assert outcome["fingerprints"] == ["lost_writes/lost"]
+
+
+def test_a_failure_of_the_harness_exits_with_255_and_prints_no_verdict() -> None:
+    out, err = printed(["run", "--seed", "9"], 255)
+    assert out == ""
+    assert "the harness tripped" in err
+    assert not Path("runs").exists() or list(Path("runs").iterdir()) == []
+
+
+def test_ctrl_c_saves_the_unfinished_run_and_exits_with_130() -> None:
+    out, err = printed(["run", "--seed", "15"], 130)
+    assert "interrupted: judging the history so far" in err
+    assert out.startswith("UNKNOWN  Interrupted after 4 events")
+    names = {p.name for p in LATEST.iterdir()}
+    assert {"history.jsonl.gz", "results.json", "report.html", "environment.json"} <= names
+    assert "This run was interrupted." in (LATEST / "report.html").read_text()
+
+
+def test_an_interrupted_run_prints_json_if_asked() -> None:
+    (outcome,) = lines(printed(["run", "--seed", "15", "--json"], 130).out)
+    assert outcome["verdict"] == "unknown"
+
+
+def test_an_interrupted_run_may_have_no_history(fake: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object, **__: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(fake, "run", interrupt)
+    out, err = printed(["run", "--seed", "1"], 130)
+    told = "interrupted, so this run has no history and no verdict: repeat it with `sunder run --seed 1`\n"
+    assert not out and err.endswith(told)
+
+
+def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:
+    assert "sunder replay" not in printed(["run", "--seed", "15", "--world", "docker"], 130).out
+    call(["run", "--seed", "15"])
+    told = refused(["replay", str(LATEST)])
+    assert "did not finish" in told
+    assert "run it again with `sunder run --seed 15`" in told
+
+
+@pytest.mark.parametrize(
+    ("seed", "code", "told"),
+    [
+        (1, 0, "mutant   the planted bug no-dots was not found by this run"),
+        (7, 1, "mutant   the planted bug no-dots was found"),
+    ],
+)
+def test_a_run_with_a_planted_bug_always_names_the_bug(
+    monkeypatch: pytest.MonkeyPatch, seed: int, code: int, told: str
+) -> None:
+    # Pretends to be the process with the planted bug.
+    monkeypatch.setattr(run.apply, "current", lambda: Variant("no-dots", "abc", "."))
+    assert told in printed(["run", "--mutant", "no-dots", "--seed", str(seed)], code).out.splitlines()
+
+
+def test_the_addresses_of_nodes_left_running_are_printed() -> None:
+    assert "running" not in printed(["run", "--seed", "1"]).out
+    told = printed(["run", "--seed", "1", "--world", "docker", "--leave-running"]).out.splitlines()
+    assert "running  n1  http://172.30.0.2:8000" in told
+    assert "remove   sunder reap" in told
+
+
+@pytest.mark.parametrize(("status", "code"), [(404, 254), (400, 254), (500, 255)])
+def test_a_missing_base_image_is_a_usage_error(
+    monkeypatch: pytest.MonkeyPatch, status: int, code: int
+) -> None:
+    response = requests.Response()
+    response.status_code = status
+    kind = docker.errors.ImageNotFound if status == 404 else docker.errors.APIError
+
+    class Engine:
+        images = property(lambda self: self)
+
+        def get(self, name: str) -> None:
+            raise kind(f"nothing for {name}", response)
+
+        def close(self) -> None:
+            pass
+
+    monkeypatch.setattr("sunder.harness.worlds.containers.engine.engine", lambda _: Engine())
+    told = printed(["image", "--base", "nope:nope"], code).err
+    assert ("there is no local image nope:nope" in told) == (code == 254)
+
+
+def test_a_flag_overrides_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SUNDER_TIME", "5s")
+    assert "--time 5s" in printed(["run", "--seed", "1"]).out
+    assert "--time 60s" in printed(["run", "--seed", "1", "--time", "60s"]).out
+
+
+def test_the_settings_of_a_run_are_a_valid_config_file() -> None:
+    call(["run", "--seed", "1", "--workload", "set", "--option", "sloppy=no"])
+    told = printed(["run", "--config", str(LATEST / "settings.json")]).out
+    assert "repeat   sunder run --option sloppy=false --workload set --seed 1\n" in told
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["rum"], "unknown command 'rum': did you mean 'run'?"),
+        (["run", "--nemsis", "kill"], "unknown option '--nemsis': did you mean '--nemesis'?"),
+        (["check", "--jsn", "x"], "unknown option '--jsn': did you mean '--json'?"),
+        (["--versio"], "unknown option '--versio': did you mean '--version'?"),
+        (["run", "--workload", "kart"], "did you mean 'cart'?"),
+        (["run", "--mutant", "no-dot"], "unknown mutant 'no-dot': did you mean 'no-dots'?"),
+        (["run", "--mutant", "quux"], "unknown mutant 'quux': choose one of absent-keys-unchecked, "),
+        (["xyzzy"], "unknown command 'xyzzy': choose one of "),
+        (["run", "--xyzzy", "1"], "unknown option '--xyzzy': see `sunder run --help`"),
+        (["run", "--option", "w=4"], "w=4 answers cannot come from n=3"),
+        (["run", "--time", "soon"], "500ms"),
+        (["run", "--config", "none.yaml"], "cannot read none.yaml"),
+        (["run", "extra"], "unexpected extra argument"),
+        (["run", "--nodes"], "requires an argument: see `sunder run --help`"),
+        (["run", "--mutant", "hint"], "did you mean hint-acks-unsynced or hint-confirms-earlier or "),
+        (["check"], "missing argument"),
+        (["run", "--mode", "lww"], "unknown option '--mode': write `--option mode=VALUE`"),
+        (["check", "--checkers", "lost_write", "x"], "did you mean 'lost_writes'?"),
+        (["replay", "nowhere"], "there is no nowhere"),
+        (["replay", "."], "is not a run folder"),
+        (["report", "nowhere"], "there is no nowhere"),
+        (["replay", "x", "--times", "0"], "0 is not in the range"),
+        (["campaign", "none.yaml"], "cannot read none.yaml"),
+    ],
+)
+def test_a_usage_error_is_one_sentence_and_exit_code_254(words: list[str], told: str) -> None:
+    assert told in refused(words)
+
+
+def test_a_missing_command_prints_the_help_and_is_an_error() -> None:
+    assert "Usage: sunder" in printed([], 254).out
+
+
+@pytest.mark.parametrize("name", ["", *sorted(COMMANDS)])
+def test_every_command_has_help_with_an_example(name: str) -> None:
+    out, _ = printed([*([name] if name else []), "--help"])
+    assert "sunder " in out
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_the_list_of_commands_has_the_first_sentence_of_each_help(name: str) -> None:
+    assert (commands()[name].help or "").split("\n")[0] == COMMANDS[name][1]
+
+
+def test_check_judges_every_path_and_exits_with_the_worst() -> None:
+    for seed in (1, 8, 7):
+        call(["run", "--seed", str(seed), "--runs", f"runs{seed}"])
+    paths = [f"runs{seed}/latest" for seed in (1, 8, 7)]
+    told = printed(["check", "--json", paths[0], paths[1]], 2).out
+    assert [line["verdict"] for line in lines(told)] == [
+        "valid",
+        "unknown",
+    ]
+    out, err = printed(["check", "--json", "missing", *paths], 1)
+    assert [line["verdict"] for line in lines(out)] == [None, "valid", "unknown", "invalid"]
+    assert "missing does not exist" in lines(out)[0]["error"]
+    assert [line["path"] for line in lines(out)] == ["missing", *paths]
+    assert err.count("\n") == 1
+    assert call(["check", "missing", paths[0]]) == 254
+
+
+def test_a_store_that_cannot_be_imported_exits_with_255(monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(*_: object, **__: object) -> None:
+        raise ImportError("store/hints.py is half an edit")
+
+    monkeypatch.setattr(run, "execute", broken)
+    monkeypatch.setitem(sys.modules, "sunder.harness.worlds.nodes.remote", None)
+    assert call(["run"]) == 255
+
+
+@pytest.mark.parametrize("command", ["explain", "replay", "shrink", "report", "capsule"])
+def test_a_folder_of_runs_is_refused_and_the_newest_run_is_suggested(command: str) -> None:
+    call(["run", "--seed", "100"])
+    told = refused([command, "runs/cart"])
+    assert "runs/cart contains several runs: give one of them, such as runs/cart/20" in told
+
+
+def test_a_file_beside_runs_is_no_folder_of_runs() -> None:
+    call(["run", "--seed", "100"])
+    Path("runs/cart/history.edn").touch()
+    assert "runs/cart/history.edn is not a run folder" in refused(["capsule", "runs/cart/history.edn"])
+
+
+def test_check_can_use_a_single_checker() -> None:
+    call(["run", "--seed", "7"])
+    (line,) = lines(printed(["check", "--json", "--checkers", "lost_writes", str(LATEST)], 1).out)
+    assert list(line["results"]) == ["lost_writes"]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        b"\x00\x01\x02" * 99,
+        b'{"hello": 1}\n',
+        b"plain text\n",
+        b'{"format":"sunder-hist',
+        b"\x1f\x8b\x08\x00",
+        b"[" * 9_999,
+    ],
+    ids=["empty", "binary", "foreign", "text", "truncated", "compressed", "nested"],
+)
+def test_a_file_without_a_history_is_refused_in_one_sentence(tmp_path: Path, content: bytes) -> None:
+    file = tmp_path / "history.jsonl"
+    file.write_bytes(content)
+    assert "history.jsonl" in refused(["check", str(file)])
+
+
+def test_a_truncated_history_is_refused_unless_asked_for(tmp_path: Path) -> None:
+    call(["run", "--seed", "1"])
+    content = read_text(LATEST / run_files.HISTORY)
+    file = tmp_path / "cut.jsonl"
+    file.write_bytes(content[:-10])
+    assert "is truncated" in refused(["check", str(file)])
+    assert call(["check", "--partial", str(file)]) == 0
+
+
+def test_the_incomplete_last_line_of_a_killed_run_is_reported_and_ignored() -> None:
+    call(["run", "--seed", "1"])
+    (LATEST / "results.json").unlink()
+    file = LATEST / run_files.HISTORY
+    file.write_bytes(file.read_bytes()[:-10])
+    out, err = printed(["check", str(LATEST)])
+    assert "VALID" in out
+    assert "ignored the incomplete last line" in err
+
+
+def test_replay_reports_an_identical_history() -> None:
+    call(["run", "--seed", "7"])
+    assert printed(["replay", str(LATEST)]).out.startswith("REPRODUCED  byte for byte  invalid")
+
+
+def test_replay_reports_that_the_failure_did_not_appear_again(
+    fake: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call(["run", "--seed", "7"])
+    monkeypatch.setattr(fake, "INVALID", 99)
+    assert printed(["replay", str(LATEST), "--times", "2"], 1).out.startswith("NOT REPRODUCED  0 of 2")
+
+
+def test_replay_notices_that_only_the_verdict_is_equal() -> None:
+    call(["run", "--seed", "7"])
+    file = LATEST / run_files.HISTORY
+    file.write_bytes(read_text(file).replace(b'"time":1000000', b'"time":1000001'))
+    out, err = printed(["replay", str(LATEST)])
+    assert "byte for byte" not in out
+    assert "history differs" in err
+
+
+@pytest.mark.parametrize(
+    ("words", "remedy"),
+    [
+        (["--world", "sim"], "etcd runs on real nodes only: add --world docker"),
+        (["--hosts", "hosts.yaml"], "add --world ssh, or leave --hosts out"),
+    ],
+)
+def test_a_replay_in_an_unsuitable_world_is_refused_with_a_remedy(words: list[str], remedy: str) -> None:
+    call(["run", "--seed", "7"])
+    settings = json.loads((LATEST / run_files.SETTINGS).read_text())
+    settings |= {"system": "etcd", "workload": "register", "world": "docker", "nemesis": ["kill"]}
+    (LATEST / run_files.SETTINGS).write_text(json.dumps(settings))
+    assert remedy in refused(["replay", str(LATEST), *words])
+
+
+def test_replay_of_an_unfinished_run_says_what_to_do() -> None:
+    call(["run", "--seed", "1"])
+    (LATEST / "results.json").unlink()
+    assert "run it again with `sunder run --seed 1`" in refused(["replay", str(LATEST)])
+
+
+def test_a_report_can_be_rendered_again_from_the_run_folder() -> None:
+    call(["run", "--seed", "7"])
+    before = (LATEST / "report.html").read_bytes()
+    (LATEST / "report.html").unlink()
+    assert printed(["report", str(LATEST)]).out.strip().endswith("report.html")
+    assert (LATEST / "report.html").read_bytes() == before
+
+
+def test_warnings_about_coroutines_that_never_started_are_hidden(fake: Any) -> None:
+    assert call(["run", "--seed", str(fake.INTERRUPTED)]) == 130
+    with warnings.catch_warnings(record=True) as seen:
+        warnings.warn("coroutine 'Log._flush' was never awaited", RuntimeWarning, stacklevel=1)
+    assert seen == []
+
+
+@pytest.mark.parametrize("kind", ["preset", "workload", "nemesis", "checker", "mutant"])
+def test_list_describes_each_name(kind: str) -> None:
+    told = run.list_descriptions(kind)
+    assert set(told) == set(REGISTRIES[kind])
+    assert [name for name, message in told.items() if "." not in message] == []
+    assert len(set(told.values())) == len(told)
+
+
+def test_damage_before_the_last_line_is_refused_even_with_partial() -> None:
+    call(["run", "--seed", "1"])
+    file = LATEST / run_files.HISTORY
+    first, second, *rest = read_text(file).splitlines(keepends=True)
+    file.write_bytes(b"".join([first, second, b"garbage\n", *rest]))
+    assert "line 3" in refused(["check", "--partial", str(file)])
+
+
+def test_list_has_every_name_that_options_accept() -> None:
+    out, _ = printed(["run", "--list"])
+    for name in ("cart", "partition", "lost_writes", "hint-pop-first", "handoff-only"):
+        assert f"    {name} " in out.replace("\n", " \n")
+
+
+def test_colours_are_for_terminals_and_no_color_turns_them_off(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    screen.out(screen.verdict("valid"))
+    assert capsys.readouterr().out == "\x1b[32mVALID\x1b[0m\n"
+    monkeypatch.setenv("NO_COLOR", "1")
+    assert screen.verdict("valid") == "VALID"
+
+
+def test_help_loads_neither_docker_nor_the_simulator_nor_the_checkers() -> None:
+    script = (
+        "import sys; from sunder.harness.cli.main import call; code = call(['--help'])\n"
+        "heavy = {'docker', 'networkx', 'yaml', 'rich', 'asyncio', 'sunder.harness.core.runner', 'sunder.harness.worlds.simulator',"
+        "'sunder.workloads'}\n"
+        "print(code, sorted(heavy & set(sys.modules)), file=sys.stderr)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True, env=os.environ
+    )
+    assert done.stderr == "0 []\n"
+
+
+@pytest.mark.parametrize("words", ["run --list", "run --dry-run --seed 1 2>&1"])
+def test_a_closed_output_pipe_is_no_error(tmp_path: Path, words: str) -> None:
+    command = f"{sys.executable} -m sunder {words} | true; exit ${{PIPESTATUS[0]}}"
+    done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, check=False, cwd=tmp_path)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("page", reference.pages(), ids=lambda page: page.name)
+def test_the_generated_tables_in_the_docs_are_up_to_date(page: Path) -> None:
+    text = page.read_text("utf-8")
+    assert "<!-- end -->" in text
+    assert text == reference.rewritten(text), "run `python tests/reference.py`"
+
+
+def test_commands_are_documented_with_every_option() -> None:
+    text = reference.pages()[0].read_text("utf-8")
+    for name, command in commands().items():
+        assert f"## `sunder {name}`\n" in text
+        section = text.split(f"## `sunder {name}`\n", 1)[1].split("\n## ", 1)[0]
+        for parameter in command.params:
+            if isinstance(parameter, click.Option) and "--help" not in parameter.opts:
+                for word in (*parameter.opts, *parameter.secondary_opts):
+                    assert f"`{word}" in section, (
+                        f"docs/reference/commands.md does not describe the option `{word}` of `sunder {name}`"
+                    )
+
+
+def test_docs_shows_pages_and_the_files_that_they_link_to() -> None:
+    assert "(reference/faults.md)" in printed(["docs"]).out
+    page = (ROOT / "docs" / "reference" / "faults.md").read_text("utf-8")
+    for name in ("faults", "faults.md", "docs/reference/faults.md#write-your-own-schedule"):
+        assert printed(["docs", name]).out == page
+    assert "workload: set" in printed(["docs", "examples/hot-key.yaml"]).out
+    assert "did you mean 'examples/hot-key.yaml'?" in refused(["docs", "hot-key.yaml"])
+
+
+def test_docs_formats_a_page_for_a_terminal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
+    monkeypatch.setenv("PAGER", "cat")
+    assert call(["docs", "ssh"]) == 0
+    assert "```" not in capsys.readouterr().out
+
+
+def test_histories_and_schedules_without_a_run_folder_can_be_replayed(tmp_path: Path) -> None:
+    call(["run", "--seed", "7"])
+    (tmp_path / run_files.HISTORY).write_bytes((LATEST / run_files.HISTORY).read_bytes())
+    (tmp_path / run_files.SCHEDULE).write_text(printed(["replay", str(LATEST), "--dry-run"]).out)
+    headline, *shown = printed(["replay", str(tmp_path / run_files.SCHEDULE)], 1).out.splitlines()
+    assert headline.startswith("INVALID  ")
+    assert any("add 1 to x" in line for line in shown)
+    content = json.loads((tmp_path / run_files.SCHEDULE).read_text())
+    content["config"]["nodes"] = "five"
+    (tmp_path / run_files.SCHEDULE).write_text(json.dumps(content))
+    told = refused(["replay", str(tmp_path / run_files.SCHEDULE)])
+    assert "its config: nodes cannot be 'five': write a whole number" in told
+
+
+def test_an_interrupt_during_a_callback_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python ignores exceptions in callbacks, such as those of weak references."""
+    monkeypatch.setattr(sys, "unraisablehook", interrupt_again)
+
+    class Owner:
+        """An object that can be collected."""
+
+    def collect() -> None:
+        kept = weakref.ref(owner := Owner(), lambda _: signal.raise_signal(signal.SIGINT))
+        del owner
+        assert kept() is None
+
+    with pytest.raises(KeyboardInterrupt):
+        collect()
+        threading.Event().wait(60)
+
+
+@pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
+def test_closed_standard_streams_change_no_verdict(closed: str, tmp_path: Path) -> None:
+    history = tmp_path / "history.jsonl"
+    history.write_bytes(large.journal(100, lost=1))
+    words = f"'{sys.executable}' -m sunder check '{history}' {closed}"
+    done = subprocess.run(["bash", "-c", words], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (1, "")
+    assert done.stdout.startswith("INVALID") or closed.startswith((">&-", "<&- >&-"))
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+def test_every_command_cleans_up_after_a_signal(name: str, tmp_path: Path) -> None:
+    plugin = tmp_path / "plugin.py"
+    plugin.write_text(f"import signal\nsignal.raise_signal(signal.{name})\n")
+    words = [sys.executable, "-m", "sunder", "check", "missing", "--plugin", str(plugin)]
+    # The tests may run under `nohup`, which ignores SIGHUP.
+    usual = ["env", f"--default-signal={name}", *words]
+    done = subprocess.run(usual, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (130, "\nsunder: interrupted\n")
+    if name == "SIGHUP":
+        assert subprocess.run(["nohup", *words], capture_output=True, check=False).returncode == 254
+
+
+def test_an_interrupt_while_the_command_loads_prints_nothing() -> None:
+    code = """
+import os, signal, sys
+class Finder:
+    def find_spec(self, name, *_):
+        if name == "sunder.harness.cli.main":
+            os.kill(os.getpid(), signal.SIGINT)
+sys.meta_path.insert(0, Finder())
+from sunder.__main__ import main
+main()
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (-signal.SIGINT, b"")

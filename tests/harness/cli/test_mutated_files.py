@@ -1,0 +1,28 @@
+"""Runs sunder's commands on a thousand damaged files. `python tests/mutated_files.py` does the same for longer."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+from commands import TESTS
+
+MUTATOR = TESTS / "mutated_files.py"
+
+
+@pytest.mark.slow
+def test_damaged_files_are_judged_or_refused_and_do_nothing_else() -> None:
+    # An audit hook cannot be removed, so the program runs in its own process.
+    command = [
+        sys.executable,
+        str(MUTATOR),
+        "--count",
+        "1000",
+        "--seed",
+        os.environ.get("SUNDER_EXAMPLES", "1"),
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout[-6_000:] + done.stderr[-2_000:]
+    assert "1000 inputs, 0 broken rules" in done.stdout

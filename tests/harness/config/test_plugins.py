@@ -1,0 +1,314 @@
+"""Tests `sunder new` and `--plugin`."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import ROOT, printed, python, refused, run_tests
+from containers import node_image
+
+from sunder.harness.cli.commands.new import KINDS
+from sunder.harness.cli.main import call
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.database import Database
+from sunder.harness.results import run_folder
+from sunder.harness.results.next_steps import after_run, loading
+from sunder.workloads import WORKLOADS
+
+QUICK = ["--nemesis", "partition", "--nemesis-interval", "1s", "--time", "4s", "--seed", "1"]
+
+
+def sunder(*words: str, into: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Runs a command in its own process, because loaded plugins cannot be unloaded."""
+    return python("-m", "sunder", *words, at=into, **variables)
+
+
+def written(kind: str, into: Path) -> Path:
+    assert call(["new", kind, f"own-{kind}", "--into", str(into)]) == 0
+    return into / f"own_{kind}.py"
+
+
+BREAKAGES = {
+    "workload": [('meta={"context": replaces}', 'meta={"context": []}')],
+    "checker": [
+        ("value not in asked or", "value in asked and"),
+        ('"" if reads else "nothing was read"', '""'),
+    ],
+    "system": [
+        ('self.ask("PUT", key, str(value))', "pass"),
+        ("None if status == 404 else value", "value"),
+    ],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> None:
+    file = written(kind, tmp_path)
+    done = run_tests("-W", "error", ".", at=tmp_path)
+    assert done.returncode == 0, done.stdout
+    whole = file.read_text()
+    for right, wrong in BREAKAGES[kind]:
+        assert whole.count(right) == 1, right
+        file.write_text(whole.replace(right, wrong))
+        assert run_tests(".", at=tmp_path).returncode == 1, (
+            f"the generated tests pass although {right!r} was replaced with {wrong!r}"
+        )
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
+    pytest.importorskip("ruff", reason="ruff comes with the extra `lint`")
+    written(kind, tmp_path)
+    done = python("-m", "ruff", "check", "--isolated", "--line-length", "140", ".", at=tmp_path)
+    assert done.returncode == 0, done.stdout
+
+
+def test_a_plugin_workload_can_run_and_be_repeated(at_home: Path) -> None:
+    written("workload", at_home)
+    words = ["--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]
+    outcome = json.loads(printed(["run", *words, "--json"]).out)
+    assert outcome["command"].startswith("sunder run --plugin own_workload.py --workload own-workload ")
+    assert set(OWN) <= outcome["results"].keys()
+    assert printed(["replay", "runs/latest"]).out.startswith("REPRODUCED  byte for byte")
+
+
+OWN = ("lost_writes", "siblings", "convergence", "availability", "logs")
+
+
+def test_a_run_with_an_unknown_workload_is_refused_with_a_remedy(
+    at_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written("workload", at_home)
+    assert call(["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK]) == 0
+    monkeypatch.setenv(plugins.VARIABLE, "")
+    del WORKLOADS["own-workload"]
+    told = refused(["replay", "runs/latest"])
+    assert (
+        "own_workload.py.txt: read it, save it as own_workload.py, and add --plugin own_workload.py" in told
+    )
+    assert "the workload own-workload is unknown" in printed(["check", "runs/latest"], 2).err
+
+
+def test_the_failure_of_a_plugin_is_not_blamed_on_sunder(at_home: Path) -> None:
+    file = written("workload", at_home)
+    file.write_text(file.read_text().replace('return [f"note{i}"', 'return [][0] + [f"note{i}"'))
+    words = ["run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, "--dry-run"]
+    assert printed(words, 255).err.endswith(f"sunder: the plugin {file} failed: see the traceback above\n")
+
+
+def test_a_plugin_checker_judges_runs_and_saved_histories(at_home: Path) -> None:
+    written("checker", at_home)
+    own = ("--plugin", "own_checker.py")
+    told = printed(["run", *own, "--workload", "register", "--checkers", "own-checker", *QUICK]).out
+    assert "(own-checker, availability, logs, crashes, faults), but the user has waived lost_writes" in told
+    told = printed(["check", *own, "--checkers", "own-checker", "--json", "runs/latest"]).out
+    assert json.loads(told)["results"]["own-checker"]["judged"] is True
+
+
+def test_a_plugin_system_has_a_name(at_home: Path) -> None:
+    written("system", at_home)
+    own = ("run", "--plugin", "own_system.py", "--system", "own-system")
+    told = printed([*own, "--nemesis", "kill", "--time", "9s", "--seed", "1", "--dry-run"]).out
+    assert "fault: kill" in told
+    assert "its class has no methods `leave` and `join`" in refused([*own, "--nemesis", "membership"])
+    assert "real nodes only" in refused([*own, "--world", "sim"])
+
+
+@pytest.mark.slow
+def test_the_workers_of_a_campaign_load_its_plugins(tmp_path: Path) -> None:
+    written("workload", tmp_path)
+    (tmp_path / "night.yaml").write_text(
+        "workloads: [own-workload]\nnemeses: [none]\nseeds: 2\ndefaults: {time: 1s}\n"
+    )
+    done = sunder("campaign", "--plugin", "own_workload.py", "--workers", "1", "night.yaml", into=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert "2 of 2 jobs passed" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["workload", "class"], "'class' is a keyword of Python: choose another name, such as my-class"),
+        (["workload", "cart"], "the workload 'cart' already exists: choose another name, such as my-cart"),
+        (
+            ["checker", "json"],
+            "'json' is the name of an existing Python module: choose another name, such as my-json",
+        ),
+        (
+            ["checker", "Racks"],
+            "'Racks' cannot be the name of a checker: use lower-case letters, digits, - and _",
+        ),
+        (["checker", "../racks"], "'../racks' cannot be the name of a checker"),
+        (["wrkload", "x"], "unknown kind 'wrkload': did you mean 'workload'?"),
+    ],
+)
+def test_an_invalid_plugin_name_is_refused_with_a_remedy(words: list[str], told: str, tmp_path: Path) -> None:
+    assert told in refused(["new", *words, "--into", str(tmp_path)])
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_commands_for_a_saved_run_load_none_of_its_plugins(tmp_path: Path) -> None:
+    settings = Settings(system="votes", world="docker", workload="register", seed=1)
+    saved = run_folder.SavedRun(tmp_path, settings, None, {"plugins": {"votes.py": "1f"}})
+    command = run_folder.repeating(saved)
+    assert command.startswith("sunder run --system votes --workload register ")
+    assert "--world docker" in command
+    [replay, *_] = after_run("runs/latest", settings, ["evil/votes.py"], failed=False)
+    assert replay.command == "sunder replay runs/latest"
+    assert "the run used the plugin votes.py: add --plugin with your own copy" in replay.purpose
+
+
+def test_a_saved_run_cannot_put_a_command_or_an_image_into_a_suggestion() -> None:
+    assert (
+        loading(["image:evil", "sh -c reboot", "votes.py"])
+        == " --plugin FILE --plugin FILE --plugin votes.py"
+    )
+
+
+def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> None:
+    written("system", at_home)
+    own = plugins.system_in("own_system.py")
+    chosen = configuration.resolve({"system": own, "nemesis": "kill", "seed": 7})
+    command = "sunder run --client own_system.py --nemesis kill --seed 7"
+    assert run_folder.command_of(chosen) == command
+    other = run_folder.command_of(Settings(system="votes", world="docker", seed=7))
+    assert other.startswith("sunder run --plugin own_system.py --system votes ")
+
+
+@pytest.mark.slow
+@pytest.mark.docker
+def test_a_smoke_test_names_the_workloads_and_the_next_command(at_home: Path) -> None:
+    node_image()
+    written("system", at_home)
+    said = printed(["try", "own_system.py", "--nodes", "1"]).out
+    assert "register: read, write " in said
+    assert "sunder run --client own_system.py --nodes 1" in said
+    assert "This client supports 1 workload: register." in said
+
+
+def test_a_system_does_not_hide_the_driver_of_the_same_name(tmp_path: Path) -> None:
+    assert call(["new", "system", "votes", "--into", str(tmp_path)]) == 0
+    assert {path.name for path in tmp_path.iterdir()} == {"votes_system.py", "test_votes_system.py"}
+    file = (tmp_path / "votes_system.py").rename(tmp_path / "telnetlib.py")
+    assert "telnetlib.py has the same name as the module telnetlib" in refused(["try", str(file)])
+
+
+def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
+    (tmp_path / "test_votes.py").write_text("mine")
+    told = refused(["new", "workload", "votes", "--into", str(tmp_path)])
+    assert "test_votes.py exists: choose another name" in told
+    assert [path.name for path in tmp_path.iterdir()] == ["test_votes.py"]
+    assert (tmp_path / "test_votes.py").read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    ("kind", "right", "wrong", "told"),
+    [
+        (
+            "workload",
+            '"lost_writes", ',
+            '"lost_write", ',
+            "unknown name in checkers 'lost_write': did you mean 'lost_writes'?",
+        ),
+        ("workload", 'final_f = "get"', 'final_f = "got"', "unknown final_f 'got': did you mean 'get'?"),
+        (
+            "workload",
+            "(sunder.Workload):",
+            "(sunder.Workload)",
+            "cannot load the plugin own_workload.py: SyntaxError: expected ':' (own_workload.py, line 12)",
+        ),
+        (
+            "workload",
+            'name = "own-workload"',
+            'name = "cart"',
+            "the workload 'cart' exists already: choose another name",
+        ),
+        (
+            "workload",
+            'description = "',
+            'descripton = "',
+            "workload OwnWorkload: it has no description: give it one",
+        ),
+        (
+            "checker",
+            "(sunder.Checker)",
+            "",
+            "own_checker.py contains no client and no extension: write a class derived from sunder.Client",
+        ),
+        ("checker", "def check(", "def judge(", "checker OwnChecker: it has no check: give it one"),
+        ("system", "def write(", "def wrote(", "it has no workloads: add methods such as"),
+        ("system", "class Client(sunder.Client)", "class Client", "no class derived from sunder.Client"),
+    ],
+)
+def test_a_mistake_in_a_plugin_is_reported_in_one_sentence(
+    kind: str, right: str, wrong: str, told: str, at_home: Path
+) -> None:
+    file = written(kind, at_home)
+    text = file.read_text()
+    assert text.count(right) == 1, right
+    file.write_text(text.replace(right, wrong))
+    known = [set(registry) for _, registry in plugins.KINDS.values()]
+    with pytest.raises(UsageError) as problem:
+        plugins.load(str(file))
+    assert told in str(problem.value).replace(f"{at_home}/", "")
+    assert [set(registry) for _, registry in plugins.KINDS.values()] == known, (
+        "a refused plugin left something behind"
+    )
+
+
+def test_a_missing_driver_is_reported_with_a_remedy(tmp_path: Path) -> None:
+    (tmp_path / "needs_driver.py").write_text("import no_such_driver\n")
+    told = sunder("run", "--client", "needs_driver.py", into=tmp_path).stderr
+    assert "(line 1): No module named 'no_such_driver': install its package" in " ".join(told.split())
+
+
+def test_a_missing_plugin_is_reported_in_one_sentence() -> None:
+    told = refused(["run", "--plugin", "nowhere.py"])
+    assert "there is no plugin nowhere.py: give a Python file, or the name of a module" in told
+    told = refused(["run", "--plugin", "nowhere_at_all"])
+    assert "cannot load the plugin nowhere_at_all: ModuleNotFoundError: No module named" in told
+
+
+@pytest.mark.slow
+def test_an_installed_package_need_not_be_named(tmp_path: Path) -> None:
+    written("workload", tmp_path)
+    installed = tmp_path / "own-1.0.dist-info"
+    installed.mkdir()
+    (installed / "METADATA").write_text("Metadata-Version: 2.1\nName: own\nVersion: 1.0\n")
+    (installed / "entry_points.txt").write_text("[sunder.plugins]\nown = own_workload\n")
+    path = os.pathsep.join([str(ROOT), str(tmp_path)])
+    done = sunder("run", "--list", into=tmp_path, PYTHONPATH=path)
+    assert "own-workload" in done.stdout, done.stderr
+
+
+@pytest.mark.slow
+def test_reading_a_run_never_loads_a_plugin_that_its_folder_names(tmp_path: Path) -> None:
+    written("workload", tmp_path)
+    sunder("run", "--plugin", "own_workload.py", "--workload", "own-workload", *QUICK, into=tmp_path)
+    (tmp_path / "own_workload.py").write_text("raise SystemExit('run!')")
+    done = sunder("check", "runs/latest", into=tmp_path)
+    assert "run!" not in done.stderr
+    assert "the workload own-workload is unknown" in done.stderr
+
+
+def test_a_system_named_like_a_database_whose_driver_is_missing_is_refused(
+    at_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "kazoo.client", None)
+    monkeypatch.delitem(sys.modules, "sunder.harness.databases.zookeeper", raising=False)
+    monkeypatch.setitem(DATABASES.data, "zookeeper", Database)
+    (at_home / "own_keeper.py").write_text(
+        "import sunder\nclass Keeper(sunder.Database):\n    name = 'zookeeper'\n"
+        "    class client(sunder.Client):\n        def read(self, key): ...\n        def write(self, key, value): ...\n"
+    )
+    with pytest.raises(UsageError, match="choose another name"):
+        plugins.load("own_keeper.py")

@@ -1,0 +1,239 @@
+"""Plans of faults: written schedules, swarms, and runs in which all nodes recover between two series of faults."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import msgspec
+import pytest
+from building import faults_of
+from commands import ROOT
+
+import sunder
+from sunder import Result
+from sunder.checkers.verdict import Valid
+from sunder.harness.common.draws import Draws
+from sunder.harness.config import fault_schedule
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
+from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.history.history import Operation
+from sunder.nemeses.fault import tag_of
+from sunder.nemeses.plan import swarm
+from sunder.nemeses.target import is_late, nodes_in
+
+DOCS = ROOT / "docs" / "reference"
+
+
+SHORT: dict[str, Any] = {
+    "workload": "register",
+    "time": "10s",
+    "nemesis_interval": "1s",
+    "rate": 50,
+    "seed": 5,
+}
+
+
+def settings(**more: Any) -> Settings:
+    return resolve({**SHORT, **more})
+
+
+def run(**more: Any) -> Result:
+    return sunder.run(**{**SHORT, **more})
+
+
+def made(result: Result, f: str) -> list[Operation]:
+    return [o for o in result.history.nemesis if o.f == f]
+
+
+def example() -> str:
+    """The schedule in docs/reference/faults.md."""
+    found = re.search(r"```yaml\n(- at: .*?)```", (DOCS / "faults.md").read_text(), re.DOTALL)
+    assert found is not None
+    return found[1]
+
+
+@pytest.fixture(scope="module")
+def scripted() -> Result:
+    return run(faults=example(), workload="cart")
+
+
+def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
+    assert scripted.verdict is Valid.VALID
+    assert scripted.history.header.families == ("partition", "kill", "stop", "pause", "clock")
+    planned = [tag_of(e.fault) for e in faults_of(settings(faults=example(), workload="cart"), 5)]
+    assert planned == [o.f for o in scripted.history.nemesis if o.index < scripted.history.phases["heal"]]
+
+
+def test_home_replicas_are_resolved_when_the_fault_strikes(scripted: Result) -> None:
+    homes = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
+    killed = made(scripted, "kill")[0]
+    assert killed.invoke.value["nodes"] == homes["cart0"]
+    assert killed.complete is not None
+    assert killed.complete.value["verified"]
+
+
+def test_a_replayed_schedule_gives_an_identical_history(scripted: Result) -> None:
+    again = sunder.replay(scripted.schedule, faults=example())
+    assert again.recorded.journal == scripted.recorded.journal
+    assert again.recorded.trace == scripted.recorded.trace
+
+
+def test_a_printed_plan_can_be_read_back() -> None:
+    drawn = faults_of(settings(), 5)
+    given = faults_of(settings(faults=fault_schedule.format_faults(drawn)), 6)
+    assert [(e.time, e.fault) for e in given] == [(e.time, e.fault) for e in drawn]
+
+
+WIPES = {"nemesis": "wipe,partition", "time": "30s", "nemesis_interval": "2s"}
+
+
+@pytest.fixture(scope="module")
+def in_parts() -> Result:
+    return run(**WIPES)
+
+
+def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result) -> None:
+    assert in_parts.verdict is Valid.VALID
+    (quiesce,) = made(in_parts, "quiesce")
+    assert quiesce.complete is not None
+    assert quiesce.complete.value["verified"]
+    assert quiesce.complete.value["after"] == {"owed": {"hints": [], "ranges": []}}
+    wiped = [(o.index > quiesce.index, tuple(o.invoke.value["nodes"])) for o in made(in_parts, "wipe")]
+    assert len({nodes for _, nodes in wiped}) == 2
+    assert len(set(wiped)) == 2  # one node is wiped before the Quiesce, another one after it
+    assert all(o.complete is not None and o.complete.type == "ok" for o in made(in_parts, "wipe"))
+    inside = [o for o in in_parts.history.nemesis if o.parent == quiesce.index]
+    assert {o.f for o in inside} == {"heal-partition", "restart"}
+
+
+@pytest.mark.slow
+def test_a_replayed_run_with_repair_pauses_gives_an_identical_history(in_parts: Result) -> None:
+    assert sunder.replay(in_parts.schedule).recorded.journal == in_parts.recorded.journal
+
+
+TWO_WIPED = """
+- {at: 1s, fault: wipe, nodes: n1, for: 500ms}
+- {at: 2s, fault: partition, shape: isolate, nodes: n3, for: 950ms}
+- {at: 3s, fault: quiesce}
+- {at: 4s, fault: wipe, nodes: n2, for: 500ms}
+"""
+
+
+@pytest.mark.slow
+def test_no_other_node_is_destroyed_before_all_replicas_agree() -> None:
+    busy = settings(faults=TWO_WIPED, time="5s", rate=400, keys=100, concurrency=20)
+    result = run_settings(msgspec.structs.replace(busy, recovery_time_seconds=0.0))
+    (quiesce,) = made(result, "quiesce")
+    assert quiesce.complete is not None
+    assert not quiesce.complete.value["verified"]
+    later = [o.complete for o in made(result, "wipe") if o.index > quiesce.index]
+    assert later
+    assert {o.type for o in later if o is not None} == {"fail"}
+    assert all(
+        o is not None and str(o.error).startswith("too many nodes could lose acknowledged writes")
+        for o in later
+    )
+
+
+HELD_UP = """
+- {at: 1s, fault: kill, nodes: n1, for: 500ms}
+- {at: 4s, fault: quiesce}
+- {at: 5s, fault: kill, nodes: n2, for: 300ms}
+"""
+
+
+def test_a_scheduled_fault_that_never_struck_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def for_long(inspector: Any, _: int) -> dict[str, object]:
+        await inspector._world.sleep(20_000_000_000)
+        return {"hints": [], "ranges": []}
+
+    monkeypatch.setattr(DynamoInspector, "await_repairs", for_long)
+    result = run(faults=HELD_UP, time="6s")
+    assert result.verdict is Valid.UNKNOWN
+    assert (
+        "1 fault of the schedule had no effect: kill at 5.000 s (the run ended before this fault was injected"
+        in result.message
+    )
+
+
+def test_restarts_for_disk_checks_do_not_count_as_requested_kills() -> None:
+    rot_and_kill = "- {at: 1s, fault: rot, nodes: n1, flips: 3}\n- {at: 2s, fault: quiesce}\n"
+    result = run(faults=rot_and_kill + "- {at: 5s, fault: kill, nodes: n2}\n")
+    assert len(made(result, "kill")) == 2
+    [judged] = [v for v in result.checks if v.checker == "faults"]
+    assert judged.evidence["families"]["kill"]["requested"] == 1
+
+
+@pytest.mark.slow
+def test_a_damaged_disk_is_checked_before_other_disks_are_damaged() -> None:
+    result = run(nemesis="rot", time="30s", nemesis_interval="2s")
+    quiesce = made(result, "quiesce")[0]
+    rotten = {
+        node for o in made(result, "rot") if o.index < quiesce.index for node in o.invoke.value["nodes"]
+    }
+    killed = [o for o in made(result, "kill") if o.parent == quiesce.index]
+    assert {node for o in killed for node in o.invoke.value["nodes"]} == rotten != set()
+    assert result.verdict is Valid.VALID
+
+
+def test_without_anti_entropy_only_one_node_is_destroyed() -> None:
+    assert not [
+        e for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5) if e.fault == "quiesce"
+    ]
+    hit = {
+        nodes
+        for e in faults_of(settings(**WIPES, options={"anti_entropy": False}), 5)
+        if (nodes := getattr(e.fault, "nodes", None)) and type(e.fault).__name__ == "Wipe"
+    }
+    assert len(hit) == 1
+
+
+def test_a_swarm_requires_only_the_faults_that_it_chose() -> None:
+    asked = settings(swarm=True, nemesis="partition,kill,stop,pause,clock", time="20s", seed=1)
+    result = run_settings(asked)
+    assert set(result.history.header.families) == set(swarm(asked.nemesis, Draws(1))) < set(asked.nemesis)
+    assert result.verdict is Valid.VALID, result.message
+
+
+def test_a_swarm_aims_at_no_key_if_every_node_has_every_key() -> None:
+    few = settings(swarm=True, nemesis="partition", nodes=3, options={"n": 3}, time="200s")
+    many = settings(swarm=True, nemesis="partition", nodes=5, options={"n": 3}, time="200s")
+    assert not [e for e in faults_of(few, 5) if any(map(is_late, nodes_in(e.fault)))]
+    assert [e for e in faults_of(many, 5) if any(map(is_late, nodes_in(e.fault)))]
+
+
+ONE_BEHIND = """
+- {at: 1s, fault: partition, shape: isolate, nodes: n3, for: 4s}
+- {at: 5100ms, fault: wipe, nodes: n1, for: 200ms}
+- {at: 5400ms, fault: quiesce}
+- {at: 5500ms, fault: wipe, nodes: n2, for: 200ms}
+"""
+"""A schedule in which n3 misses writes that only n1 and n2 have. Then n1 and n2 are wiped. The writes survive only if
+n3 receives them in between."""
+
+
+@pytest.mark.parametrize("waits", [True, False])
+def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
+    waits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def at_once(*_: Any) -> dict[str, object]:
+        return {"hints": [], "ranges": []}
+
+    if not waits:
+        monkeypatch.setattr(DynamoInspector, "await_repairs", at_once)
+    alone = {
+        "nodes": 3,
+        "options": {
+            "sloppy": False,
+            "hinted_handoff": False,
+            "read_repair": "off",
+            "anti_entropy_interval": "3s",
+        },
+        "keys": 100,
+    }
+    result = run(faults=ONE_BEHIND, **alone)
+    lost = next(v for v in result.checks if v.checker == "lost_writes")
+    assert (lost.valid is Valid.VALID) == waits, result.message

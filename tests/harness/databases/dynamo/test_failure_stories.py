@@ -1,0 +1,48 @@
+"""The failure stories in examples pass, and fail with the planted bugs that their page names."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+import pytest
+import yaml
+from commands import ROOT
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.configuration import resolve
+
+STORIES = {file.stem: file for file in (ROOT / "examples").glob("*.yaml")}
+LONG = {"second-failure"}
+
+
+def story(name: str) -> dict[str, Any]:
+    return yaml.safe_load(STORIES[name].read_text())
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(s, marks=pytest.mark.slow) if s in LONG else s for s in sorted(STORIES)]
+)
+def test_every_story_is_valid(name: str) -> None:
+    outcome = run_settings(resolve({"seed": 1}, file=story(name)))
+    assert outcome.verdict is Valid.VALID, outcome.message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "mutant", "checker"),
+    [
+        ("home-replica-failure", "never-unsuspect", "convergence"),
+        ("stale-rejoin", "lww-wall-clock", "lost_writes"),
+        ("hot-key", "lww-wall-clock", "set_full"),
+    ],
+)
+def test_a_planted_bug_fails_its_story(name: str, mutant: str, checker: str) -> None:
+    jobs = [Job(resolve({"seed": 1, "mutant": mutant}, file=story(name)))]
+    with closing(run_jobs(jobs, 1)) as results:
+        (result,) = results
+    assert result.verdict is Valid.INVALID, result.result.error
+    assert any(f.startswith(f"{checker}/") for f in result.result.fingerprints), result.result.fingerprints

@@ -1,0 +1,65 @@
+"""The commands of docs/guides/bugs.md find published bugs in real releases, and are valid where the bug is fixed or avoided.
+
+`SUNDER_RELEASES=FOLDER pytest -n 0 -m systems tests/harness/databases/test_published_bugs.py` runs them. FOLDER contains the
+releases under the names that the page uses.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import ROOT, environment
+from containers import node_image
+
+from sunder.harness.common import exits
+
+PAGE = ROOT / "docs/guides/bugs.md"
+EXAMPLES = ROOT / "examples/bugs"
+ROWS = [
+    line.strip("| ").split(" | ")
+    for line in PAGE.read_text("utf-8").splitlines()
+    if line.startswith("|") and "`sunder run" in line
+]
+
+
+def test_each_row_has_a_link_and_two_commands_with_files_that_exist() -> None:
+    assert len(ROWS) >= 12
+    for row in ROWS:
+        _release, bug, invalid, valid, _shown = row
+        assert re.search(r"\]\(https://\S+\)$", bug), bug
+        for command in (invalid, valid):
+            assert all((EXAMPLES / file).is_file() for file in re.findall(r"[\w-]+\.(?:py|yaml)", command)), (
+                command
+            )
+
+
+@pytest.mark.systems
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        pytest.param(row[column].strip("`"), code, id=f"{row[0]}: {row[1].partition(']')[0][1:]}: {name}")
+        for row in ROWS
+        for name, column, code in (("invalid", 2, exits.INVALID), ("valid", 3, exits.VALID))
+    ],
+)
+def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tmp_path: Path) -> None:
+    releases = Path(os.environ.get("SUNDER_RELEASES", "."))
+    for name in re.findall(r"release=([\w.-]+)", command):
+        if not (releases / name).is_dir():
+            pytest.skip(f"{releases} has no {name}: see docs/guides/bugs.md, and set SUNDER_RELEASES")
+        (tmp_path / name).symlink_to((releases / name).resolve())
+    for file in EXAMPLES.iterdir():
+        (tmp_path / file.name).symlink_to(file)
+    node_image()
+    run = [sys.executable, "-m", *command.split(), "--seed", "1"]
+    ended = subprocess.run(run, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False)
+    if ended.returncode == exits.USAGE and re.search(
+        "No module named|needs the Python package", ended.stderr
+    ):
+        pytest.skip(ended.stderr)
+    assert ended.returncode == code, ended.stdout + ended.stderr

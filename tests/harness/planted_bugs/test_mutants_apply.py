@@ -1,0 +1,180 @@
+"""Tests how bugs are planted. A patch is refused unless it fits in exactly one place. The process with the bug runs only
+the patched code.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from commands import TESTS, python
+
+from sunder.harness.campaign.jobs import Job
+from sunder.harness.campaign.pool import run_jobs
+from sunder.harness.config.configuration import REGISTRIES, resolve
+from sunder.harness.config.presets import PRESETS
+from sunder.harness.planted_bugs import apply
+from sunder.harness.planted_bugs.apply import DoesNotApply, Mutant, Patch
+from sunder.harness.planted_bugs.catalog import MUTANTS
+
+
+def mutant(*patches: Patch) -> Mutant:
+    return Mutant(
+        name="sample",
+        description="says so",
+        mirrors="a test",
+        patches=patches,
+        preset="quiet",
+        seen_by=("lost_writes",),
+    )
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    tree = tmp_path / "source"
+    for package in apply.PACKAGES:
+        (tree / package / "__pycache__").mkdir(parents=True)
+        (tree / package / "__init__.py").write_text("")
+        (tree / package / "__pycache__" / "__init__.cpython-311.pyc").write_bytes(b"stale")
+    (tree / "store" / "node.py").write_text("a = 1\nb = 2\nb = 2\n")
+    return tree
+
+
+def refusal(source: Path, *patches: Patch) -> str:
+    with pytest.raises(DoesNotApply) as caught:
+        apply.apply(mutant(*patches), source / "copy", source=source)
+    assert not (source / "copy").exists()
+    return str(caught.value)
+
+
+def test_a_patch_changes_the_copy_and_not_the_source(source: Path, tmp_path: Path) -> None:
+    copy = tmp_path / "copy"
+    variant = apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), copy, source=source)
+    assert (copy / "store" / "node.py").read_text() == "a = 3\nb = 2\nb = 2\n"
+    assert (source / "store" / "node.py").read_text() == "a = 1\nb = 2\nb = 2\n"
+    assert (variant.mutant, variant.directory) == ("sample", str(copy))
+
+
+def test_compiled_files_stay_behind(source: Path, tmp_path: Path) -> None:
+    apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source)
+    assert list((tmp_path / "copy").rglob("*.pyc")) == []
+
+
+def test_two_patches_of_one_file_apply_in_order(source: Path, tmp_path: Path) -> None:
+    patches = (Patch("store/node.py", "a = 1", "c = 1"), Patch("store/node.py", "c = 1\nb = 2", "d = 1"))
+    apply.apply(mutant(*patches), tmp_path / "copy", source=source)
+    assert (tmp_path / "copy" / "store" / "node.py").read_text() == "d = 1\nb = 2\n"
+
+
+@pytest.mark.parametrize(
+    ("patch", "told"),
+    [
+        (Patch("store/node.py", "b = 2", "b = 3"), "must occur once but occurs 2 times: 'b = 2'"),
+        (Patch("store/node.py", "z = 9", "z = 3"), "must occur once but occurs 0 times: 'z = 9'"),
+        (Patch("store/node.py", "", "z = 3"), "must occur once"),
+    ],
+)
+def test_a_patch_that_does_not_fit_is_refused_before_anything_is_copied(
+    source: Path, patch: Patch, told: str
+) -> None:
+    assert told in refusal(source, patch)
+
+
+def test_the_digest_covers_only_the_patch() -> None:
+    one = mutant(Patch("store/node.py", "a", "b"))
+    assert one.digest == mutant(Patch("store/node.py", "a", "b")).digest
+    assert one.digest != mutant(Patch("store/node.py", "a", "c")).digest
+
+
+@pytest.mark.parametrize("name", list(MUTANTS))
+def test_every_mutant_applies_to_the_current_store(name: str) -> None:
+    texts = apply.patch_sources(MUTANTS[name], apply.top())
+    assert texts
+    for file, text in texts.items():
+        assert file.split("/")[0] in apply.PACKAGES, "other files are not copied"
+        assert text != (apply.top() / file).read_text()
+        compile(text, file, "exec")
+
+
+@pytest.mark.parametrize("name", list(MUTANTS))
+def test_every_mutant_names_what_exists(name: str) -> None:
+    assert MUTANTS[name].preset in PRESETS
+    assert set(MUTANTS[name].seen_by) <= set(REGISTRIES["checker"])
+
+
+def test_only_the_patched_copy_is_imported(tmp_path: Path) -> None:
+    sample = mutant(Patch("store/config.py", "n: Count = 3", "n: Count = 4"))
+    with apply.copy_with_bug(sample) as variant:
+        script = (
+            "from sunder.harness.planted_bugs.apply import current; from sunder.store import config;"
+            "print(current().mutant, config.Config(node='a', peers={}).n, config.__file__)"
+        )
+        done = python("-P", "-c", script, at=tmp_path, **variant.environment({}))
+        name, n, file = done.stdout.split()
+        assert (name, n) == ("sample", "4")
+        assert Path(file).is_relative_to(variant.directory)
+    assert not Path(variant.directory).exists()
+
+
+def test_a_process_that_imports_another_store_than_its_copy_fails(source: Path, tmp_path: Path) -> None:
+    variant = apply.apply(mutant(Patch("store/node.py", "a = 1", "a = 3")), tmp_path / "copy", source=source)
+    with pytest.raises(AssertionError, match="instead of the copy in"):
+        apply.current({apply.VARIABLE: variant.directory})
+
+
+@pytest.mark.slow
+def test_a_process_imports_only_one_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    notes = tmp_path / "notes"
+    monkeypatch.setenv("FAKE_NOTES", str(notes))
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(TESTS / "harness"), str(apply.top())]))
+    names = [None, *list(MUTANTS)[:2]]
+    jobs = [Job(resolve({"mutant": name, "seed": seed})) for seed in (1, 2, 3) for name in names]
+    results = list(run_jobs(jobs, 2, execute="fake_runner:run"))
+    assert len(results) == len(jobs)
+    hosted: dict[str, set[str]] = {}
+    for line in notes.read_text().splitlines():
+        process, _, name = line.split()
+        hosted.setdefault(process, set()).add(name)
+    assert all(len(stores) == 1 for stores in hosted.values())
+    assert set().union(*hosted.values()) == {str(name) for name in names}
+
+
+@pytest.mark.slow
+def test_a_run_with_a_mutant_says_so_in_its_folder(tmp_path: Path) -> None:
+    name = next(iter(MUTANTS))
+    words = ["run", "--mutant", name, "--time", "1s", "--seed", "1", "--json"]
+    done = python("-m", "sunder", *words, at=tmp_path)
+    outcome = json.loads(done.stdout)
+    preset = MUTANTS[name].preset
+    assert outcome["command"] == f"sunder run --preset {preset} --time 1s --seed 1 --mutant {name}"
+    environment = json.loads((tmp_path / outcome["path"] / "environment.json").read_text())
+    assert environment["mutant"] == {"name": name, "digest": MUTANTS[name].digest}
+
+
+def test_a_change_of_the_code_does_not_reach_a_running_night(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    code = tmp_path / "checkout"
+    for part in apply.PARTS:
+        shutil.copytree(
+            apply.top() / part, code / part, symlinks=True, ignore=shutil.ignore_patterns("__pycache__")
+        )
+    (code / ".git").mkdir()
+    monkeypatch.setattr(apply, "top", lambda: code)
+    where = [
+        sys.executable,
+        "-P",
+        "-c",
+        "import sunder.store.node as node; print(node.__file__, hasattr(node, 'CHANGED'))",
+    ]
+    with apply.freeze_code("abc1234"):
+        with (code / "store" / "node.py").open("a") as file:
+            file.write("\nCHANGED = True\n")
+        used, changed = subprocess.run(where, capture_output=True, text=True, check=True).stdout.split()
+    assert changed == "False"
+    assert not Path(used).exists()  # the copy is gone after the night
