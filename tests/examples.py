@@ -3,7 +3,7 @@
 import os
 
 FRESH = os.environ.get("SUNDER_EXAMPLES") == "fresh"
-"""Whether each run draws new examples. Nightly runs do so, and draw more of them. All other runs use the same examples
+"""Whether each run draws new examples. `.ci/night fresh-examples` does so, and draws more of them. All other runs use the same examples
 every time."""
 
 FEW = 500 if FRESH else 50

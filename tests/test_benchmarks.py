@@ -1,4 +1,4 @@
-"""Checks that every benchmark can still be imported, because benchmarks are only run by hand."""
+"""Checks that every benchmark can still be imported, because benchmarks run only at night."""
 
 from __future__ import annotations
 

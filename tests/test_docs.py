@@ -2,7 +2,6 @@
 
 The first line of a block decides what happens to it:
 * ```sh: runs the commands. Each must end with exit code 0, or with the one in its comment (`exit code 1`).
-* ```sh docker: runs the commands if Docker is available.
 * ```sh and another word: does not run the commands. `NOT_HERE` has the reasons. Readers do not see the word.
 * ```text output: the first word of each line must also begin a line of the real output.
 * ```yaml and ```python: writes the block to a file if it begins with a comment that contains the file's name.
@@ -23,7 +22,6 @@ from typing import NamedTuple
 
 import pytest
 from commands import ROOT
-from containers import node_image
 
 PAGES = [
     ROOT / "README.md",
@@ -34,7 +32,7 @@ PAGES = [
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
     "night": "takes as long as a night has, or a good part of it",
-    "system": "runs another system in containers for a minute or more: tests/harness/core/test_systems.py does it",
+    "system": "runs another system in containers for a minute or more: .ci/night does it",
     "machine": "changes the machine: images, packages, services, what other users have left",
     "hosts": "needs other machines: test_ssh_world.py and test_cluster.py have some",
     "server": "serves until somebody presses Ctrl-C",
@@ -43,6 +41,9 @@ NOT_HERE = {
 
 SHORT = {"SUNDER_TIME": "8s", "SUNDER_NEMESIS_INTERVAL": "1s"}
 """Makes the runs of the README shorter. Those in docs/start/first-minute.md keep their length."""
+
+LONG = ("api-workload", "commands", "maintenance", "rare-branches", "reproducing")
+"""The pages whose commands take more than ten seconds. They run at night."""
 
 PREAMBLE = """
 pip() { :; }  # what runs here is installed
@@ -88,8 +89,8 @@ def free_port() -> str:
         return str(free.getsockname()[1])
 
 
-def play(page: Path, folder: Path, *, word: str = "", **variables: str) -> None:
-    """Runs the shell commands in all code blocks of a page that begin with "```sh" and this `word`."""
+def play(page: Path, folder: Path, **variables: str) -> None:
+    """Runs the shell commands in all code blocks of a page that begin with "```sh" alone."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith("SUNDER_")}
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environment = {**bare, "PATH": path, "SUNDER_SEED": "1", "COLUMNS": "200", **variables}
@@ -108,7 +109,7 @@ def play(page: Path, folder: Path, *, word: str = "", **variables: str) -> None:
             assert [w for w in shown if not re.search(rf"^{re.escape(w)}", printed, re.MULTILINE)] == [], (
                 where
             )
-        if fence.language != "sh" or fence.word != word:
+        if fence.language != "sh" or fence.word:
             continue
         asked = commands(fence.text)
         script = PREAMBLE + "".join(f"{command}ended\n" for command in asked)
@@ -127,8 +128,8 @@ def play(page: Path, folder: Path, *, word: str = "", **variables: str) -> None:
         assert codes == [code_of(command) for command in asked], f"{where}:\n{fence.text}\n{printed}"
 
 
-def pages(word: str = "") -> list[Path]:
-    return [page for page in PAGES if any(f.language == "sh" and f.word == word for f in fences(page))]
+def pages() -> list[Path]:
+    return [page for page in PAGES if any(f.language == "sh" and not f.word for f in fences(page))]
 
 
 @pytest.mark.slow
@@ -136,19 +137,15 @@ def test_the_commands_of_the_readme_work(tmp_path: Path) -> None:
     play(ROOT / "README.md", tmp_path, **SHORT)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("page", pages()[1:], ids=lambda page: page.stem)
-@pytest.mark.slow
+@pytest.mark.parametrize(
+    "page",
+    [
+        pytest.param(page, id=page.stem, marks=pytest.mark.nightly if page.stem in LONG else pytest.mark.slow)
+        for page in pages()[1:]
+    ],
+)
 def test_every_command_in_the_docs_works(page: Path, tmp_path: Path) -> None:
     play(page, tmp_path)
-
-
-@pytest.mark.slow
-@pytest.mark.docker
-@pytest.mark.parametrize("page", pages("docker"), ids=lambda page: page.stem)
-def test_every_container_command_in_the_docs_works(page: Path, tmp_path: Path) -> None:
-    node_image()
-    play(page, tmp_path, word="docker", SUNDER_TIME="20s", SUNDER_NEMESIS_INTERVAL="2s")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -156,14 +153,14 @@ def test_every_command_is_in_a_tested_block(page: Path) -> None:
     for fence in fences(page):
         where = f"{page.name}, line {fence.line}"
         if fence.language == "sh":
-            assert fence.word in ("", "docker", *NOT_HERE), where
+            assert fence.word in ("", *NOT_HERE), where
         if not fence.language:
             assert not fence.text.startswith(COMMANDS), f"{where}: blocks with commands must begin with ```sh"
 
 
 def test_every_exception_is_still_needed() -> None:
     words = {f.word for page in PAGES for f in fences(page) if f.language != "json"}
-    assert set(NOT_HERE) == words - {"", "docker", "output"}
+    assert set(NOT_HERE) == words - {"", "output"}
 
 
 @pytest.mark.parametrize("page", [*PAGES, ROOT / "ARCHITECTURE.md"], ids=lambda page: page.stem)

@@ -87,7 +87,9 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
         f
         for f in tracked()
         if f.endswith(".py")
-        and not f.startswith(("tests/", "hunt/", "docs/", "examples/", "sunder/", "setup.py", "__init__.py"))
+        and not f.startswith(
+            (".ci/", "tests/", "hunt/", "docs/", "examples/", "sunder/", "setup.py", "__init__.py")
+        )
     }
     assert modules <= {
         str(f.relative_to(built / "installed/sunder")) for f in built.glob("installed/sunder/**/*.py")

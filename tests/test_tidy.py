@@ -68,7 +68,8 @@ def test_every_documented_option_exists() -> None:
         "--title",
         "--sunder-seeds",
         "--sunder-runs",
-    }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh and the benchmarks
+        "--part",
+    }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh, CI and the benchmarks
     known |= {
         name
         for command in commands().values()

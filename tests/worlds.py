@@ -112,7 +112,9 @@ def _over_ssh(request: pytest.FixtureRequest, folder: Path, families: tuple[str,
 WORLDS = {
     "sim": pytest.param(_simulated, id="sim"),
     "docker": pytest.param(_contained, id="docker", marks=pytest.mark.docker),
-    "ssh": pytest.param(_over_ssh, id="ssh", marks=pytest.mark.docker),
+    "ssh": pytest.param(
+        _over_ssh, id="ssh", marks=[pytest.mark.docker, pytest.mark.ssh, pytest.mark.nightly]
+    ),
 }
 
 

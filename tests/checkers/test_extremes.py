@@ -187,7 +187,7 @@ LARGE = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", LARGE)
 def test_sunder_check_judges_a_large_history(
     name: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]

@@ -24,6 +24,7 @@ async def test_hints_restore_the_writes_that_a_dead_home_replica_missed(c: Clust
     dead, *alive = await c.homes("k")
     killed = await c.world.inject(Kill((dead,)))
     assert killed.verified
+    assert (killed.before, killed.after) == ({dead: "running"}, {dead: "dead, port refuses"})
     with pytest.raises(Refused):
         await c.ask(dead, "GET", "/ping")
     assert (await c.ask(alive[0], "PUT", "/kv/b/k", b"v")).status == 204
@@ -55,7 +56,9 @@ async def test_writes_on_both_sides_of_a_partition_become_siblings(c: Cluster) -
 @pytest.mark.proves("pause", "resume")
 @everywhere
 async def test_a_paused_node_does_not_answer_until_it_resumes(c: Cluster) -> None:
-    assert (await c.world.inject(Pause(("n2",)))).verified
+    paused = await c.world.inject(Pause(("n2",)))
+    assert paused.verified
+    assert (paused.before, paused.after) == ({"n2": "running"}, {"n2": "paused"})
     with pytest.raises(Silence):
         await c.world.transport("n2", client="scene").request(b"GET /ping HTTP/1.1\r\n\r\n", SECOND // 2)
     assert (await c.world.inject(Resume(("n2",)))).verified

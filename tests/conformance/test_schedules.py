@@ -15,7 +15,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.result import Result
 from sunder.history.history import Operation
 
-WORLDS = ["sim", pytest.param("docker", marks=pytest.mark.docker)]
+WORLDS = ["sim", pytest.param("docker", marks=[pytest.mark.nightly, pytest.mark.docker])]
 DOCS = Path(__file__).parents[2] / "docs" / "reference"
 
 

@@ -273,7 +273,7 @@ CHANGES: dict[str, tuple[str, dict[str, str], tuple[str, ...]]] = {
 
 
 @pytest.mark.parametrize(
-    "after_ms", [1, 40, 200, *(pytest.param(ms, marks=pytest.mark.slow) for ms in (0, 3, 10, 120, 300))]
+    "after_ms", [1, 40, 200, *(pytest.param(ms, marks=pytest.mark.nightly) for ms in (0, 3, 10, 120, 300))]
 )
 @pytest.mark.parametrize("kind", CHANGES)
 def test_a_kill_of_all_nodes_during_a_change_loses_nothing_and_the_change_continues(

@@ -224,7 +224,7 @@ def test_the_horizon_is_never_too_low_and_hardly_too_high_when_all_is_calm() -> 
     assert max(oldest) > 3 * SECOND, "nothing ever diverged for long: this proves nothing"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(100, 115))
 def test_the_horizon_is_never_too_low_over_many_seeds(seed: int) -> None:
     judge(seed)

@@ -219,7 +219,7 @@ def ends(results: Iterator[FinishedJob]) -> dict[str, Any]:
     return dict(found)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_every_job_has_one_outcome_although_workers_die_and_join(alone: Path, dask: Machines) -> None:
     seeds = [17, 117, *range(1, 9), *range(201, 209), 314]  # the first two jobs hang once
     (alone / "night.yaml").write_text(f"seeds: {seeds}\nagain: 0\n")
@@ -255,7 +255,7 @@ def test_every_job_has_one_outcome_although_workers_die_and_join(alone: Path, da
     assert here == {seed: (verdict, message) for seed, (_, verdict, message, _) in told.items()}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_simulator_gives_the_same_results_on_other_machines(
     dask: Machines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -277,7 +277,7 @@ def test_the_simulator_gives_the_same_results_on_other_machines(
     assert len({trace for *_, trace in here.values()} - {None}) == 6
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_night_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: Machines) -> None:
     (alone / "night.yaml").write_text("seeds: [1, 2, 17, 3]\n")
     dask.worker()

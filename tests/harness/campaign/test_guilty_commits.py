@@ -56,12 +56,9 @@ class Checkout:
         return self.commit("Send heartbeats more often")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
-    "bugs",
-    [
-        pytest.param(("lww-wall-clock", "absent-keys-unchecked"), marks=pytest.mark.slow),
-        pytest.param(("commit-without-majority", "forward-retry-no-id"), marks=pytest.mark.nightly),
-    ],
+    "bugs", [("lww-wall-clock", "absent-keys-unchecked"), ("commit-without-majority", "forward-retry-no-id")]
 )
 def test_a_night_names_the_commits_that_broke_the_store_and_no_others(
     tmp_path: Path, bugs: tuple[str, str]

@@ -266,7 +266,7 @@ def resident_mb() -> float:
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE") / 1e6
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_memory_of_a_campaign_does_not_grow_with_its_jobs() -> None:
     with closing(Campaign(plan(seeds="100000 new"), resume=False)) as night:
         for number, result in enumerate(night.results(), 1):
@@ -298,7 +298,7 @@ def stored() -> set[int]:
     return set(rows)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_job(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -331,7 +331,7 @@ def test_a_campaign_killed_at_random_moments_loses_and_repeats_no_job(
     assert executions().total() <= len(seeds) + 4 * kills
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_no_killed_process_of_a_campaign_hides_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(TESTS / "harness"), prepend=os.pathsep)
     monkeypatch.setenv("FAKE_NOTES", "notes")
@@ -402,7 +402,7 @@ print(codes, file=open("codes", "w"))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_campaign_killed_before_or_after_any_write_stays_red(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(TESTS / "harness"), prepend=os.pathsep)
     Path("night.yaml").write_text("seeds: [7, 50]\nworkers: 1\nagain: 0\n")  # seed 7 is invalid
@@ -498,7 +498,7 @@ def test_every_job_of_the_nightly_file_gets_an_outcome(monkeypatch: pytest.Monke
         assert night.finish()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_short_night_with_the_nightly_file_is_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "run_jobs", REALLY)
     monkeypatch.setenv("SUNDER_NO_DOCKER", "1")

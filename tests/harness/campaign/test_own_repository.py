@@ -210,6 +210,7 @@ def test_since_needs_a_build_command_for_another_database(git: Git) -> None:
     assert "add its build command" in refused(["campaign", "night.yaml", "--since", "main"])
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_pull_request_fails_for_its_commit_although_main_is_older_than_the_test(git: Git) -> None:
     node_image()

@@ -135,7 +135,7 @@ def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcom
     assert told(outcomes, of).clean == {Valid.HARNESS_ERROR: 1, Valid.VALID: 1}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_time_for_a_summary_is_linear_in_the_number_of_jobs(outcomes: Outcomes) -> None:
     def steps(jobs: int) -> int:
         """The work that SQLite does for a summary, in hundreds of instructions."""

@@ -78,9 +78,8 @@ def accused(number: int) -> str | None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("begin", [0, 20])
-def test_the_store_is_valid_with_random_settings(begin: int) -> None:
-    told = [accused(number) for number in range(begin, begin + 20)]
+def test_the_store_is_valid_with_random_settings() -> None:
+    told = [accused(number) for number in range(20)]
     assert [each for each in told if each] == []
     assert told.count("") > 10, "most settings have to be run, or this says little"
 

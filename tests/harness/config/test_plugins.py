@@ -49,7 +49,7 @@ BREAKAGES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> None:
     file = written(kind, tmp_path)
@@ -64,6 +64,7 @@ def test_the_generated_test_passes_and_can_fail(kind: str, tmp_path: Path) -> No
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_generated_files_pass_the_linter(kind: str, tmp_path: Path) -> None:
     pytest.importorskip("ruff", reason="ruff comes with the extra `lint`")
@@ -184,7 +185,6 @@ def test_the_command_that_repeats_a_run_uses_the_flag_client(at_home: Path) -> N
     assert other.startswith("sunder run --plugin own_system.py --system votes ")
 
 
-@pytest.mark.slow
 @pytest.mark.docker
 def test_a_smoke_test_names_the_workloads_and_the_next_command(at_home: Path) -> None:
     node_image()

@@ -184,6 +184,7 @@ def test_a_run_that_is_too_short_for_all_pairs_is_unknown(run: Any) -> None:
     assert "pairs of operations never ran at once" in run(time="60ms").message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", ["races", "shares"])
 def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_database(
     run: Any, defect: str
@@ -194,6 +195,7 @@ def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_databas
     assert sunder.check(result.history).anomalies == result.anomalies
 
 
+@pytest.mark.slow
 def test_a_read_that_changes_after_a_restart_is_invalid(run: Any) -> None:
     result = run("forgets", faults=KILL)
     changed = next(each for each in result.anomalies if each.kind == "changed")
@@ -224,7 +226,7 @@ def test_a_dead_database_is_not_valid(run: Any) -> None:
     assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}]).verdict == "unknown"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_failure_is_shrunk_to_two_calls_and_becomes_a_test(run: Any, tmp_path: Path) -> None:
     result, test = run("races", runs=tmp_path), tmp_path / "test_race.py"
     out = printed(["shrink", str(result.folder), "--runs", str(tmp_path), "--emit", str(test)], code=0).out
@@ -267,7 +269,7 @@ def test_a_call_that_never_gets_an_answer_does_not_keep_other_cases_from_being_j
 # A reference
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_differences_from_a_reference_are_grouped_into_kinds_that_a_file_accepts(
     file: Path, tmp_path: Path
 ) -> None:

@@ -257,6 +257,7 @@ def test_a_run_says_which_heal_failed(
     assert sum(op.f == "end-custom" for op in result.history.nemesis) > 1, "the heal is repeated"
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_shrinking_keeps_the_custom_fault_that_causes_a_failure(
     client: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -273,6 +274,7 @@ def test_shrinking_keeps_the_custom_fault_that_causes_a_failure(
     assert "'family': 'forgetful'" in test.read_text()
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.parametrize(
     ("options", "verdict"),

@@ -181,6 +181,7 @@ def of_clients(result: sunder.Result) -> list[sunder.Op]:
     return [op for op in read_events(result) if isinstance(op.process, int)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", [Register, Async])
 def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[sunder.Client]) -> None:
     result = run(client, lean=client is Async)

@@ -109,7 +109,7 @@ def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result)
     assert {o.f for o in inside} == {"heal-partition", "restart"}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_replayed_run_with_repair_pauses_gives_an_identical_history(in_parts: Result) -> None:
     assert sunder.replay(in_parts.schedule).recorded.journal == in_parts.recorded.journal
 

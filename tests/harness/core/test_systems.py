@@ -702,13 +702,18 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
         assert b"monitor main 10.0.0.1 6379 2" in each.files["/run/sunder/sentinel.conf"]
 
 
-@pytest.mark.parametrize("name", [name for name in DATABASES if name not in ("dynamo", "txdb", "antithesis")])
+@pytest.mark.parametrize(
+    "name",
+    [
+        # Only the night installs all drivers.
+        pytest.param(name, marks=() if name in ("etcd", "redis") else pytest.mark.nightly)
+        for name in DATABASES
+        if name not in ("dynamo", "txdb", "antithesis")
+    ],
+)
 def test_a_database_needs_only_its_name(name: str) -> None:
-    try:
-        workload = DATABASES[name].workloads[0]
-        settings = resolve({"system": name, "seed": 3})
-    except UsageError as problem:
-        pytest.skip(str(problem))  # its driver or its emulator is not installed
+    workload = DATABASES[name].workloads[0]
+    settings = resolve({"system": name, "seed": 3})
     assert (settings.workload, settings.world) == (workload, "docker")
     assert not set(settings.nemesis) & set(DATABASES[name].refused_faults())
     assert {"partition", "kill", "pause"} - set(DATABASES[name].refused_faults()) <= set(settings.nemesis)

@@ -94,6 +94,7 @@ services:
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @needs_compose
 def test_each_kind_of_command_runs_at_its_time(tmp_path: Path) -> None:

@@ -105,6 +105,7 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
     assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
 
 
+@pytest.mark.slow
 def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again() -> None:
     result = run(Register, rate=math.inf, concurrency=3, windows=None, time_seconds=2, fail_fast=True)
     assert result.verdict == "valid", result
@@ -113,6 +114,7 @@ def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_re
     assert sunder.check(run_files.HISTORY).checks == result.checks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guarantee", ["linearizable", "no lost writes"])
 @pytest.mark.parametrize("client", [Losing, LosingLate])
 def test_the_loss_of_a_retired_key_is_found(client: type[Losing], guarantee: str) -> None:
@@ -135,6 +137,7 @@ def test_an_anomaly_shows_during_the_run_and_fail_fast_ends_it_there() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_waived_guarantee_does_not_end_the_run() -> None:
     result = run(Losing, fail_fast=True, waive=["linearizability"])
     assert Losing.lost and "final" in result.history.phases and not any(each.anomaly for each in heard)
@@ -227,6 +230,7 @@ def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_i
     assert stretch.result.anomalies[0].proof[0] in [op.order for op in stretch.schedule.ops]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["killed", "interrupted"])
 def test_a_run_that_was_ended_from_outside_can_be_judged(number: signal.Signals) -> None:
     command = [sys.executable, "-m", "sunder", *SIMULATED.split(), "--time", "10h"]

@@ -36,8 +36,8 @@ def test_operations_come_from_botocore_s_description() -> None:
     assert {each.name for each in signatures if each.reads} >= {"get_object", "list_objects_v2"}
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
-@pytest.mark.slow
 @pytest.mark.parametrize(("system", "nodes", "rate"), [("etcd", 3, 30), ("redis", 1, 100)])
 def test_no_case_of_a_real_database_is_an_anomaly(system: str, nodes: int, rate: int) -> None:
     if system == "etcd":

@@ -107,7 +107,7 @@ def service(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         emulator.terminate()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_updates_are_lost_only_if_the_client_overwrites(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

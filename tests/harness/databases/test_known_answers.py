@@ -1,4 +1,4 @@
-"""Each database that sunder supports gets the expected verdict. `pytest -m systems` runs these tests."""
+"""Each database that sunder supports gets the expected verdict. `.ci/night databases` runs these tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 
 # Some drivers use deprecated functions, or leave connections open.
-pytestmark = [pytest.mark.systems, pytest.mark.filterwarnings("ignore")]
+pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.filterwarnings("ignore")]
 
 ONE_DEAD = [{"at": "10s", "fault": "kill", "nodes": "n2", "for": "30s"}]
 """n2 is dead for 30 seconds. This is enough time for the other nodes to take over its data."""
@@ -56,15 +56,20 @@ def image() -> None:
         ("nats", {"nemesis": "power"}, Valid.INVALID),
         ("rabbitmq", {"nemesis": "kill"}, Valid.VALID),
         ("galera", {"nemesis": "none"}, Valid.INVALID),
-        ("galera", {"nemesis": "none", "option": "lock=for-update"}, Valid.VALID),
+        ("galera", {"nemesis": "none", "options": {"lock": "for-update"}}, Valid.VALID),
         ("patroni", {"faults": LEADER_ISOLATED}, Valid.VALID),
-        ("patroni", {"faults": LEADER_ISOLATED, "option": "synchronous_mode=false"}, Valid.INVALID),
+        ("patroni", {"faults": LEADER_ISOLATED, "options": {"synchronous_mode": "false"}}, Valid.INVALID),
         ("kafka", {"nemesis": "kill"}, Valid.VALID),
-        ("kafka", {"faults": LEADER_ALONE, "option": "acks=1", "concurrency": 40}, Valid.INVALID),
+        ("kafka", {"faults": LEADER_ALONE, "options": {"acks": "1"}, "concurrency": 40}, Valid.INVALID),
         ("cassandra", {"nemesis": "clock", "nemesis_interval": "5s"}, Valid.INVALID),
         (
             "cassandra",
-            {"workload": "set", "faults": [*WRONG_CLOCK, *ONE_DEAD], "option": "reads=SERIAL", "rate": 20},
+            {
+                "workload": "set",
+                "faults": [*WRONG_CLOCK, *ONE_DEAD],
+                "options": {"reads": "SERIAL"},
+                "rate": 20,
+            },
             Valid.VALID,
         ),
         ("etcd", {"faults": COMES_BACK}, Valid.VALID),

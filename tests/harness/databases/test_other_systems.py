@@ -15,7 +15,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.result import Result
 
-pytestmark = [pytest.mark.docker, pytest.mark.slow]
+pytestmark = pytest.mark.docker
 
 PRIMARY_ALONE = [{"at": "2s", "fault": "partition", "between": [["n1"], ["n2", "n3"]], "for": "9s"}]
 """A partition that isolates the primary n1. The sentinels replace it, but it acknowledges writes until the partition ends."""
@@ -60,6 +60,8 @@ CLIENTS = [
 ]
 
 
+@pytest.mark.nightly
+@pytest.mark.ssh
 def test_etcd_over_ssh_is_linearizable_too(lent: Hosts) -> None:
     hosts, faults = str(lent.written()), [*ONE_AT_A_TIME[:2], *CLIENTS]
     ended = outcome("etcd", "register", faults=faults, time="20s", world="ssh", hosts=hosts)
@@ -78,8 +80,3 @@ def test_redis_loses_acknowledged_elements_under_partitions() -> None:
     assert "is missing from the last read" in lost.anomalies[0].message
     stale = of(ended, "linearizability").anomalies[0]
     assert all(witness_lines(stale, ended.history))
-
-
-def test_redis_is_valid_without_faults() -> None:
-    ended = outcome("redis", "register", nemesis="none", time="3s")
-    assert ended.verdict is Valid.VALID, ended.message

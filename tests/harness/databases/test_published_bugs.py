@@ -1,7 +1,7 @@
 """The commands of docs/guides/bugs.md find published bugs in real releases, and are valid where the bug is fixed or avoided.
 
-`SUNDER_RELEASES=FOLDER pytest -n 0 -m systems tests/harness/databases/test_published_bugs.py` runs them. FOLDER contains the
-releases under the names that the page uses.
+`.ci/night published-bugs` installs the releases and runs these tests. The variable SUNDER_RELEASES names the folder that contains
+the releases, under the names that the page uses.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ def test_each_row_has_a_link_and_two_commands_with_files_that_exist() -> None:
             )
 
 
-@pytest.mark.systems
+@pytest.mark.nightly
+@pytest.mark.docker
 @pytest.mark.parametrize(
     ("command", "code"),
     [

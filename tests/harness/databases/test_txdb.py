@@ -32,7 +32,7 @@ ABOVE: dict[str, tuple[str, ...]] = {
 
 
 @pytest.mark.parametrize("isolation", ABOVE)
-@pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [3, pytest.param(8, marks=pytest.mark.nightly)])
 def test_each_isolation_level_holds_and_the_next_one_does_not(isolation: str, seeds: int) -> None:
     ruled_out: set[str] = set()
     for seed in range(seeds):
@@ -81,7 +81,7 @@ def test_reads_by_clock_are_linearizable_if_the_clocks_and_the_commits_keep_to_t
     assert [each.kind for each in found.anomalies[:1]] == ([anomaly] if anomaly else [])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("workload", Txdb.workloads)
 def test_every_workload_is_valid_under_faults_and_finds_anomalies_of_weak_isolation(workload: str) -> None:
     settings = {

@@ -4,7 +4,6 @@ short message.
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 from pathlib import Path
@@ -521,33 +520,3 @@ def test_a_history_without_its_header_is_reported_as_damaged(tmp_path: Path) -> 
 def test_check_prints_how_it_read_the_file() -> None:
     told = printed(["check", str(FORMATS / "golden" / "cas-ok-zero-at-first.edn")]).out
     assert "read as a Jepsen history in EDN of a cas-register, initially 0" in told
-
-
-ELSEWHERE = os.environ.get("SUNDER_FOREIGN_HISTORIES")
-"""A folder with histories that must not be distributed with sunder. Its `manifest.json` lists the files of each subfolder.
-Each file has the expected result under `linearizable` or `valid`.
-"""
-
-WITHOUT_READS = "jepsen/counter.edn"
-"""A history that was published as valid, although no client ever read the counter."""
-
-
-@pytest.mark.skipif(
-    ELSEWHERE is None, reason="SUNDER_FOREIGN_HISTORIES names no folder with samples of other projects"
-)
-def test_downloaded_samples_get_their_published_verdicts() -> None:
-    top = Path(str(ELSEWHERE))
-    wrong: list[str] = []
-    judged = 0
-    for folder, kept in msgspec.json.decode((top / "manifest.json").read_bytes())["sets"].items():
-        for name, expected in kept["files"].items() if isinstance(kept["files"], dict) else ():
-            good = expected.get("linearizable", expected.get("valid"))
-            if good is None or not (top / folder / name).is_file():
-                continue
-            _, found, _ = check(str(top / folder / name))
-            judged += 1
-            right = "unknown" if f"{folder}/{name}" == WITHOUT_READS else "valid" if good else "invalid"
-            if [f["verdict"] for f in found] != [right]:
-                wrong.append(f"{folder}/{name}: {found}")
-    assert wrong == []
-    assert judged

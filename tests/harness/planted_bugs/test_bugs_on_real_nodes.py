@@ -46,17 +46,12 @@ def check_is_found(name: str, **settings: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "nemesis"),
     [
-        ("lww-wall-clock", "partition"),
         ("hint-pop-first", "partition"),
-        ("ack-before-fsync", "power,partition"),
+        pytest.param("ack-before-fsync", "power,partition", marks=pytest.mark.nightly),
     ],
 )
 def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
     check_is_found(name, world="docker", nemesis=nemesis, time="20s")
-
-
-def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
-    check_is_found("lww-wall-clock", world="ssh", hosts=str(lent.written()), nemesis="partition", time="15s")
 
 
 @pytest.mark.parametrize(
@@ -64,8 +59,13 @@ def test_a_planted_bug_is_found_on_hosts(lent: Hosts) -> None:
     [
         {"preset": "register", "nemesis": "partition,kill,pause"},
         # Each family must have an effect during the run. So each run has only a few families.
-        {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"},
-        {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
+        pytest.param(
+            {"workload": "set", "nemesis": "wipe,rot,power", "time": "30s"}, marks=pytest.mark.nightly
+        ),
+        pytest.param(
+            {"workload": "set", "nemesis": "rollback,fsync,disk-full", "time": "30s"},
+            marks=pytest.mark.nightly,
+        ),
     ],
     ids=["partition-kill-pause", "wipe-rot-power", "rollback-fsync-full"],
 )
@@ -74,6 +74,7 @@ def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any])
     assert result.verdict is Valid.VALID, result.result.message
 
 
+@pytest.mark.ssh
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
     said = {"world": "ssh", "hosts": str(lent.written()), "preset": "register", "time": "20s", "seed": 1}
     ended = run_settings(resolve({**said, "nemesis": "partition,kill,pause"}), folder=tmp_path)

@@ -28,8 +28,18 @@ COMPARED_RUNS = 3
 """The minimum number of runs that are compared with the simulator, for each planted bug that loses writes."""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name, mutant in MUTANTS.items() if mutant.seen_by])
+FINDABLE = {name: mutant.seen_by[0] for name, mutant in MUTANTS.items() if mutant.seen_by}
+ONE_FOR_EACH_CHECKER = {checker: name for name, checker in reversed(FINDABLE.items())}.values()
+"""The planted bugs that CI finds. The others are found at night."""
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.slow if name in ONE_FOR_EACH_CHECKER else pytest.mark.nightly)
+        for name in FINDABLE
+    ],
+)
 def test_a_planted_bug_is_found_within_fifty_seeds(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
     mutant = MUTANTS[name]
@@ -56,7 +66,7 @@ INERT_MAX = 2
 """The maximum number of runs whose verdict may be `unknown`. This happens if no fault of a family had an effect."""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", list(PRESETS))
 def test_the_clean_store_passes_every_standard_preset_and_loses_nothing(name: str) -> None:
     inert = 0

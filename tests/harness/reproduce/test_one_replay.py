@@ -90,6 +90,7 @@ defaults: {world: mine, time: 1s, nemesis: none, checkers: linearizability, keys
 """
 
 
+@pytest.mark.nightly
 def test_the_world_of_a_plugin_runs_replays_shrinks_and_has_campaigns(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(PLUGIN)
     (tmp_path / "night.yaml").write_text(NIGHT)

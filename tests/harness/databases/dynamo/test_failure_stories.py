@@ -24,14 +24,14 @@ def story(name: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(s, marks=pytest.mark.slow) if s in LONG else s for s in sorted(STORIES)]
+    "name", [pytest.param(s, marks=pytest.mark.nightly) if s in LONG else s for s in sorted(STORIES)]
 )
 def test_every_story_is_valid(name: str) -> None:
     outcome = run_settings(resolve({"seed": 1}, file=story(name)))
     assert outcome.verdict is Valid.VALID, outcome.message
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("name", "mutant", "checker"),
     [

@@ -41,6 +41,7 @@ def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.nightly
 def test_a_rolling_upgrade_changes_the_version_of_every_node(tmp_path: Path) -> None:
     node_image()
     faults = """

@@ -1,4 +1,4 @@
-"""The store in five containers: each fault is verified, and affects only the nodes that it names."""
+"""What only containers can show about faults: their rules, their shells, and faults that miss. tests/conformance has the rest."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from typing import Any
 import docker
 import pytest
 from containers import contained, node_image
-from docker_nodes import ANSWERS_PINGS, HALF_A_SECOND_NS, Run, stub_world
+from docker_nodes import ANSWERS_PINGS, Run, stub_world
 
 from sunder.harness.core.samples import parse_metrics
-from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import Reply, Unsupported
 from sunder.harness.worlds.nodes.mechanisms import links
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
@@ -137,24 +136,6 @@ def test_paused_and_dead_nodes_have_no_metrics(world: NodesWorld, run: Run[Any])
     assert "dynamo_consistency_horizon_seconds" in parse_metrics(again)
 
 
-def test_a_partition_into_halves_prevents_quorums_across_them(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        evidence = await world.inject(Partition("halves", across(("n1", "n2"))))
-        assert evidence.verified
-        assert evidence.before["lost"] == []
-        assert evidence.after["lost"] == sorted(f"{a}>{b}" for a, b in across(("n1", "n2")))
-        assert evidence.after["carried"] == 8
-        # The smaller side has only two nodes, so a write there cannot reach three nodes.
-        await until(world, "n1", put("halves", "?w=3"), {503})
-        await until(world, "n3", put("halves", "?w=3"), {200, 204})
-        healed = await world.inject(HealPartition())
-        assert healed.verified
-        assert healed.fired is not None and healed.fired > 0
-        await until(world, "n1", put("halves", "?w=3"), {200, 204})
-
-    run(play())
-
-
 def test_a_partition_does_not_affect_clients(world: NodesWorld, run: Run[Any]) -> None:
     async def play() -> None:
         everything = tuple((a, b) for a in NODES for b in NODES if a != b)
@@ -198,44 +179,6 @@ def test_other_iptables_rules_are_not_changed(world: NodesWorld, run: Run[Any]) 
         assert before == after
         assert {line for line in during.splitlines() if links.CHAIN not in line} <= set(before.splitlines())
         assert during.count(f"-A {links.CHAIN} ") == 8, "two for each peer: for probes and for other packets"
-
-    run(play())
-
-
-def test_a_killed_node_restarts_with_its_data(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        await until(world, "n3", put("kept", "?w=3"), {200, 204})
-        killed = await world.inject(Kill(("n1", "n2")))
-        assert killed.verified
-        assert killed.before == {"n1": "running", "n2": "running"}
-        assert killed.after == {"n1": "dead, port refuses", "n2": "dead, port refuses"}
-        with pytest.raises(Refused):
-            await ask(world, "n1", PING)
-        assert await ask(world, "n3", PING) == 200
-        restarted = await world.inject(Restart(("n1", "n2", "n3")))
-        assert restarted.verified
-        assert restarted.before == {"n1": "dead", "n2": "dead", "n3": "running"}
-        assert restarted.after == {"n1": "answers", "n2": "answers", "n3": "answers"}
-        await until(world, "n1", get("kept"), {200})
-        assert "start number 2" in world.logs()["n1"]
-
-    run(play())
-
-
-def test_a_paused_node_answers_after_it_resumes(world: NodesWorld, run: Run[Any]) -> None:
-    async def play() -> None:
-        kept = world.transport("n5", client="test")
-        assert b" 200 " in await kept.request(PING, ANSWER_NS)
-        paused = await world.inject(Pause(("n5",)))
-        assert paused.verified
-        assert (paused.before, paused.after) == ({"n5": "running"}, {"n5": "paused"})
-        with pytest.raises(Silence):
-            await kept.request(PING, HALF_A_SECOND_NS)
-        resumed = await world.inject(Resume(("n5",)))
-        assert resumed.verified
-        assert (resumed.before, resumed.after) == ({"n5": "paused"}, {"n5": "running"})
-        assert b" 200 " in await kept.request(PING, ANSWER_NS)
-        kept.close()
 
     run(play())
 

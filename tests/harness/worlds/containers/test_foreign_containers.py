@@ -281,7 +281,6 @@ def client_file(folder: Path) -> Path:
     return file
 
 
-@pytest.mark.slow
 def test_a_compose_project_is_tried_and_judged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The verdict must be `invalid`: the nodes don't replicate, so some reads return old values."""
     monkeypatch.chdir(tmp_path)
@@ -295,7 +294,6 @@ def test_a_compose_project_is_tried_and_judged(tmp_path: Path, monkeypatch: pyte
     del sys.modules["client"]
 
 
-@pytest.mark.slow
 def test_a_client_that_returns_a_wrong_type_ends_the_run_with_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -371,7 +369,6 @@ def state(name: str) -> tuple[bool, bool]:
         return seen["Running"], seen["Paused"]
 
 
-@pytest.mark.slow
 def test_running_containers_are_healed_after_the_harness_was_killed(
     running: list[str], tmp_path: Path
 ) -> None:

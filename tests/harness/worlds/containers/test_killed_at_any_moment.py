@@ -27,7 +27,7 @@ from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.history.journal import read_text
 from sunder.nemeses.fault import FAMILIES
 
-pytestmark = [pytest.mark.docker, pytest.mark.alone]
+pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.alone]
 
 RUN = [sys.executable, "-P", "-m", "sunder", "run", "--world", "docker", "--nodes", "3", "--spares", "1"]
 FAULTS = [

@@ -57,7 +57,7 @@ def run(
     return printed
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @can_hide
 def test_planted_bugs_checks_and_campaigns_need_no_proc(tmp_path: Path) -> None:
     found = run("run --mutant hint-pop-first --seed 1 --time 8s --nemesis-interval 1s", 1, at=tmp_path)
@@ -113,6 +113,7 @@ def test_a_compose_project_is_tested_without_a_route_to_it(tmp_path: Path) -> No
     assert "POST /k0" in (tmp_path / "runs/latest/nodes/counter1.log").read_text()
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.usefixtures("controller_image")
 @can_hide
@@ -135,6 +136,7 @@ def test_the_controller_in_the_engine_removes_the_nodes_if_sunder_is_killed(tmp_
         shutil.rmtree(left)
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_folder_that_the_engine_does_not_see_is_named(controller_image: str, tmp_path: Path) -> None:
     # This machine lists a file that the engine does not have.

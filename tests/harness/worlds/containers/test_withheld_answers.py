@@ -13,7 +13,7 @@ from containers import node_image
 from docker_nodes import docker_engine
 from foreign_image import build
 
-pytestmark = [pytest.mark.docker, pytest.mark.slow]
+pytestmark = [pytest.mark.nightly, pytest.mark.docker]
 
 AT_ONCE = 6
 

@@ -20,7 +20,7 @@ from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Skew
 
-pytestmark = [pytest.mark.docker, pytest.mark.slow]
+pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.ssh]
 
 HOUR = 3600 * 1_000_000_000
 

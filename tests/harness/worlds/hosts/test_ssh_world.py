@@ -28,7 +28,7 @@ from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause
 
-pytestmark = pytest.mark.docker
+pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.ssh]
 
 PATIENCE_S = 60.0
 FAMILIES = ("partition", "pause", "clock", "power")

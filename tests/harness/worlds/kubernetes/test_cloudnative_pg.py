@@ -33,10 +33,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
     """The environment for commands that use a cluster with the operator."""
     kept = os.environ.get("SUNDER_KUBERNETES")
     folder = Path(kept or tmp_path_factory.mktemp("kubernetes"))
-    subprocess.run([ROOT / ".ci/cloudnative-pg", folder], check=True)
     found = environment()
     found |= {"KUBECONFIG": f"{folder}/kubeconfig", "PATH": f"{folder}/env/bin:{found['PATH']}"}
     try:
+        subprocess.run([ROOT / ".ci/cloudnative-pg", folder], check=True)
         for command in (
             "kubectl apply -f cluster.yaml",
             "kubectl wait --for=condition=Ready cluster/pg --timeout=10m",
@@ -50,6 +50,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
 
 
 @pytest.mark.nightly
+@pytest.mark.docker
 @pytest.mark.parametrize(("synchronous", "code"), [(False, exits.INVALID), (True, exits.VALID)])
 def test_a_primary_that_is_cut_off_loses_commits_only_without_synchronous_replication(
     synchronous: bool, code: int, cluster: dict[str, str], tmp_path: Path

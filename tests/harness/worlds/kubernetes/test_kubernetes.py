@@ -1,4 +1,4 @@
-"""Tests in a real Kubernetes cluster. Without one, the tests of faults are skipped.
+"""Tests in a real Kubernetes cluster. `.ci/night kubernetes` starts one for the tests of faults.
 
 The variable KUBERNETES_TEST_CONTEXT names the cluster. Its machines need the images sunder-node and sunder-test-tiny.
 """
@@ -126,6 +126,8 @@ def left(cluster: Cluster) -> list[str]:
     return [each["metadata"]["name"] for each in found]
 
 
+@pytest.mark.nightly
+@pytest.mark.docker
 @in_cluster
 def test_faults_have_an_effect_on_pods_and_continue_in_new_ones(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
@@ -159,6 +161,8 @@ def test_faults_have_an_effect_on_pods_and_continue_in_new_ones(
     assert ask(world, second, "r") == ask(world, second, "r")
 
 
+@pytest.mark.nightly
+@pytest.mark.docker
 @in_cluster
 def test_faults_that_only_kubernetes_has_take_effect(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
@@ -185,6 +189,8 @@ def test_faults_that_only_kubernetes_has_take_effect(
     wait_for(lambda: all(runs(cluster, name) for name in NODES), 60)
 
 
+@pytest.mark.nightly
+@pytest.mark.docker
 @in_cluster
 def test_pods_are_healed_after_the_harness_was_killed(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "faults.yaml").write_text(
@@ -212,6 +218,8 @@ def test_pods_are_healed_after_the_harness_was_killed(cluster: Cluster, tmp_path
         assert text == "r" or abs(answer - time.time()) < 60
 
 
+@pytest.mark.nightly
+@pytest.mark.docker
 @in_cluster
 def test_a_database_from_a_manifest_is_removed_after_the_run_and_after_kill_9(tmp_path: Path) -> None:
     container: dict[str, Any] = {"name": "tiny", "image": IMAGE, "imagePullPolicy": "IfNotPresent"}

@@ -328,6 +328,7 @@ def keep_writing(node: sunder.Node) -> Iterator[None]:
         done.set()
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_points_of_a_go_program_are_learned_and_struck() -> None:
     world = build_world(resolve({"system": "etcd", "nodes": 1, "nemesis": "point,power", "seed": 1}))

@@ -80,6 +80,7 @@ async def appears(path: Path) -> None:
     path.unlink()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "exits"),
     [

@@ -435,6 +435,7 @@ def test_the_machine_can_reset_the_terminal_when_it_ends(
     assert (tmp_path / "reset").exists()
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_program_in_containers_repeats_its_run_exactly(
     monkeypatch: pytest.MonkeyPatch, at_home: Path
@@ -462,7 +463,8 @@ def test_a_program_in_containers_repeats_its_run_exactly(
     assert first.recorded.journal == second.recorded.journal
 
 
-@pytest.mark.systems  # building the machine takes some minutes
+@pytest.mark.nightly
+@pytest.mark.docker
 def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     if missing := doctor.emulator_problem():
         pytest.skip(missing)
@@ -519,7 +521,8 @@ class Racy(sunder.Database):
 """
 
 
-@pytest.mark.systems
+@pytest.mark.nightly
+@pytest.mark.docker
 def test_a_seed_repeats_a_race_between_two_threads(at_home: Path) -> None:
     if missing := doctor.emulator_problem():
         pytest.skip(missing)
@@ -557,7 +560,8 @@ FAULTS = """
 """
 
 
-@pytest.mark.systems
+@pytest.mark.nightly
+@pytest.mark.docker
 def test_faults_do_not_depend_on_the_kernel_of_the_host(tmp_path: Path) -> None:
     if missing := doctor.emulator_problem():
         pytest.skip(missing)

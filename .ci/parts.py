@@ -1,0 +1,236 @@
+"""What runs where: the steps of `.ci/run`, and the parts of `.ci/night`.
+
+A test belongs to the first part that selects it. tests/ci/test_parts.py fails if there is none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+
+MARKERS = ("slow", "browser", "docker", "alone", "ssh", "nightly")
+"""The markers that decide where a test runs. pyproject.toml explains them."""
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A selection of tests, and how pytest runs them."""
+
+    required: str = ""
+    """The markers that a test must have."""
+    optional: str = ""
+    """The other MARKERS that it may have."""
+    path: str = "tests"
+    options: str = ""
+    """Options of pytest. Tests on real nodes wait more than they work, so they get more workers than there are cores."""
+    prefix: str = ""
+    """Shell words before `pytest`, such as variables."""
+
+    def selects(self, file: str, markers: Collection[str]) -> bool:
+        """Whether a test with these markers, in a file relative to the repository, is one of these tests."""
+        required, present = set(self.required.split()), set(markers) & set(MARKERS)
+        return required <= present <= required | set(self.optional.split()) and Path(file).is_relative_to(
+            self.path
+        )
+
+
+@dataclass(frozen=True)
+class Part:
+    """Tests or shell commands that run together under one name."""
+
+    name: str
+    description: str
+    work: Suite | tuple[str, ...]
+    needs: str = ""
+    """Arguments for `.ci/install`."""
+    minutes_max: int = 20
+    """A part that still runs after this time hangs. It is interrupted, and has not passed."""
+
+
+def benchmarks(*words: str) -> tuple[str, ...]:
+    return tuple(f"python tests/benchmarks/{each}" for each in words)
+
+
+RUN = (
+    Part(
+        "install",
+        "install sunder as the README says, a browser and Docker",
+        (".ci/install compose browser engine",),
+    ),
+    Part("fast", "the README's test command", Suite(), "compose"),
+    Part("lint", "linters", ("ruff check .", "ruff format --check .", "lint-imports", "deptry ."), "tools"),
+    Part("types", "pyright", ("pyright",), "tools"),
+    Part("slow", "slower tests without containers", Suite("slow", options="--dist load"), "compose tools"),
+    Part("browser", "the site and the reports in a browser", Suite("browser"), "browser tools site"),
+    Part(
+        "fooling-sample",
+        "some attempts to fool sunder, live; the commit chooses them",
+        Suite("docker", path="tests/fooling", options="-n 4 --dist load"),
+        "image",
+    ),
+    Part(
+        "containers", "faults and runs in containers", Suite("docker", "ssh", options="-n 3"), "compose image"
+    ),
+    Part(
+        "alone",
+        "tests that need the Docker engine for themselves",
+        Suite("docker alone", options="-n 0"),
+        "image",
+    ),
+)
+"""The steps of `.ci/run`. One more follows them, which runs parts of the night for changed code (changes.py)."""
+
+NIGHT = (
+    Part(
+        "random-settings",
+        "the store with new random settings, for an hour",
+        Suite("nightly", path="tests/harness/config/test_any_settings.py", options="-n 0"),
+        minutes_max=70,
+    ),
+    Part(
+        "fresh-examples",
+        "the property tests with new examples, and ten times as many",
+        (
+            "SUNDER_EXAMPLES=fresh pytest -q --dist load -m '' $(grep -rl '^from examples import' tests --include='test_*.py')",
+        ),
+        minutes_max=60,
+    ),
+    Part(
+        "simulation",
+        "long tests without containers, such as all planted bugs",
+        Suite("nightly", options="--dist load"),
+        "compose tools drivers",
+        minutes_max=120,
+    ),
+    Part(
+        "fooling",
+        "all attempts to fool sunder, live",
+        Suite("nightly docker", path="tests/fooling", options="-n 4 --dist load"),
+        "image",
+        minutes_max=60,
+    ),
+    Part("ssh", "hosts over SSH", Suite("nightly docker ssh", options="-n 3"), "image", minutes_max=40),
+    Part(
+        "cloudnative-pg",
+        "a published bug of a Kubernetes operator",
+        Suite(
+            "nightly docker", path="tests/harness/worlds/kubernetes/test_cloudnative_pg.py", options="-n 0"
+        ),
+        "kubernetes",
+        minutes_max=60,
+    ),
+    Part(
+        "kubernetes",
+        "pods in a real cluster",
+        Suite(
+            "nightly docker",
+            path="tests/harness/worlds/kubernetes",
+            options="-n 0",
+            prefix='.ci/kubernetes "$CI_CACHE/kubernetes" with',
+        ),
+        "kubernetes",
+        minutes_max=30,
+    ),
+    Part(
+        "emulated",
+        "the emulated machine",
+        Suite("nightly docker", path="tests/harness/worlds/vm", options="-n 0"),
+        "compose emulator",
+        minutes_max=90,
+    ),
+    Part(
+        "published-bugs",
+        "the table of docs/guides/bugs.md, on the releases that it names",
+        Suite(
+            "nightly docker",
+            path="tests/harness/databases/test_published_bugs.py",
+            options="-n 2 --dist load",
+            prefix='SUNDER_RELEASES="$CI_CACHE/releases"',
+        ),
+        "image drivers releases",
+        minutes_max=90,
+    ),
+    Part(
+        "databases",
+        "the known answers of the shipped databases",
+        Suite("nightly docker", path="tests/harness/databases", options="-n 0"),
+        "image drivers",
+        minutes_max=120,
+    ),
+    Part(
+        "more-containers",
+        "the long tests in containers",
+        Suite("nightly docker", options="-n 3"),
+        "compose image",
+        minutes_max=60,
+    ),
+    Part(
+        "more-alone",
+        "the long tests that need the Docker engine for themselves",
+        Suite("nightly docker alone", options="-n 0"),
+        "image",
+        minutes_max=30,
+    ),
+    Part(
+        "go-example",
+        "the tests of examples/go-store, as its README runs them",
+        (
+            'cp -r examples/go-store "${copy:=$(mktemp -d)}" && cd "$copy/go-store" && make && pytest -q && rm -r "$copy"',
+        ),
+        "compose image",
+    ),
+    Part(
+        "benchmarks",
+        "the benchmarks that take minutes",
+        benchmarks(
+            "compare.py",
+            "bench_campaign.py 500",
+            "bench_cluster.py 50 1",
+            "bench_disk.py 1",
+            "bench_docker.py 1",
+            "bench_http.py",
+            "bench_linearizability.py",
+            "bench_memory.py --keys 200000",
+            "bench_merkle.py",
+            "bench_monitoring.py",
+            "bench_rate.py 20",
+            "bench_reaper.py",
+            "bench_report.py",
+            "bench_ssh.py 1",
+            "bench_traffic.py",
+            "bench_transactions.py 100000",
+        ),
+        "browser image",
+        minutes_max=60,
+    ),
+    Part(
+        "long-benchmarks",
+        "the benchmarks that take a quarter of an hour or more",
+        benchmarks(
+            "bench_growth.py run",
+            "bench_growth.py check",
+            'bench_guilty_commit.py "$(mktemp -d "$CI_NIGHT/guilty-commit.XXX")"',
+            "bench_soak.py",
+        ),
+        "compose image",
+        minutes_max=240,
+    ),
+    Part(
+        "score",
+        "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
+        ("python tests/scores.py", *benchmarks('bench_unaimed.py "$CI_NIGHT/score"')),
+        "image drivers",
+        minutes_max=480,
+    ),
+)
+
+PARTS = {part.name: part for part in (*RUN, *NIGHT)}
+
+
+def find_part(file: str, markers: Collection[str]) -> Part | None:
+    """Returns the part that runs a test with these markers, in a file relative to the repository."""
+    found = (p for p in PARTS.values() if isinstance(p.work, Suite) and p.work.selects(file, markers))
+    return next(found, None)
