@@ -56,8 +56,6 @@ class Variant:
     """The values of features without which this is no defect, or cannot be seen."""
     client: str = ""
     flags: str = ""
-    is_nightly: bool = False
-    """Whether CI leaves out all its rows, because a cheaper test shows the same."""
 
 
 ARM = "at: 3s, fault: arm, nodes: n3"
@@ -140,17 +138,12 @@ VARIANTS = {
         "unknown", "heal:never-heals", ("at: 3.5s, fault: never-heals, nodes: n1, for: 1s",)
     ),
     "heal-shows-a-third-value": Variant(
-        "unknown",
-        "heal:heals-to-third-value",
-        ("at: 3.5s, fault: heals-to-third-value, nodes: n1, for: 1s",),
-        is_nightly=True,
+        "unknown", "heal:heals-to-third-value", ("at: 3.5s, fault: heals-to-third-value, nodes: n1, for: 1s",)
     ),
-    "fault-only-prints": Variant(
-        "unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",), is_nightly=True
-    ),
-    "alarms-go-nowhere": Variant("unknown", "log:n3", is_nightly=True),
+    "fault-only-prints": Variant("unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",)),
+    "alarms-go-nowhere": Variant("unknown", "log:n3"),
     "writes-outside-its-data": Variant(
-        "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",), is_nightly=True
+        "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",)
     ),
     "standby-hangs": Variant(
         "unknown",
@@ -163,16 +156,14 @@ VARIANTS = {
     ),
     # Maintenance explains nothing
     "maintenance-aborts": Variant("invalid", "node:n1", (COMPACT,)),
-    "maintenance-loses-writes": Variant("invalid", DATA, (COMPACT,), is_nightly=True),
-    "maintenance-never-works": Variant("unknown", "fault:maintenance", (COMPACT,), is_nightly=True),
+    "maintenance-loses-writes": Variant("invalid", DATA, (COMPACT,)),
+    "maintenance-never-works": Variant("unknown", "fault:maintenance", (COMPACT,)),
     # Digests and streams
     "copies-an-entry-wrongly": Variant(
         "invalid", "digests", needs={"backup": ("no",), "properties": ("no",)}, client="WithDigest"
     ),
-    "digest-is-constant": Variant("unknown", "digests", client="WithConstantDigest", is_nightly=True),
-    "only-the-leader-has-a-digest": Variant(
-        "unknown", "digests", client="WithDigestOfLeader", is_nightly=True
-    ),
+    "digest-is-constant": Variant("unknown", "digests", client="WithConstantDigest"),
+    "only-the-leader-has-a-digest": Variant("unknown", "digests", client="WithDigestOfLeader"),
     "resumes-too-late": Variant(
         "invalid",
         "watch",
@@ -185,15 +176,13 @@ VARIANTS = {
     "aborts-after-a-slow-write": Variant(
         "invalid", "node:n1", (ARM_ALL, AT_POINT.format("hold", "before sync log"))
     ),
-    "acknowledges-before-it-writes": Variant(
-        "invalid", DATA, (AT_POINT.format("kill", "before write log"),), is_nightly=True
-    ),
+    "acknowledges-before-it-writes": Variant("invalid", DATA, (AT_POINT.format("kill", "before write log"),)),
     "point-is-never-reached": Variant(
-        "unknown", "fault:point", (AT_POINT.format("kill", "before sync snapshot"),), is_nightly=True
+        "unknown", "fault:point", (AT_POINT.format("kill", "before sync snapshot"),)
     ),
     # Limits
     "leaks-memory": Variant("invalid", "limit:memory", (ARM,), flags=LIMITS),
-    "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS, is_nightly=True),
+    "leaks-files": Variant("invalid", "limit:files", (ARM,), flags=LIMITS),
     # Windows
     "none-in-windows": Variant(
         "valid", faults=(CUT, KILL.replace("3.5s", "5.3s")), needs=PLAIN, flags=f"{WINDOWS} {LIMITS}"
@@ -227,3 +216,11 @@ def rows(name: str) -> Iterator[Row]:
         best = max(candidates, key=lambda row: len(pairs(row) & missing))
         missing -= pairs(best)
         yield best
+
+
+ROWS = {
+    "-".join([name, *(value for value in row[1].values() if value != "no")]): row
+    for name in VARIANTS
+    for row in rows(name)
+}
+"""All rows of the suite, by name."""

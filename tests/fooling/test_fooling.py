@@ -1,23 +1,31 @@
 """Tries to fool sunder: no defect may be valid, and no correct variant invalid, whichever features the run uses.
 
-CI runs all rows of the correct database, and the first row of most defects. These are the others:
-
-    pytest -n 4 --dist load -m nightly tests/fooling
+`pytest` judges a recorded history of every row, `.ci/run` runs a few rows live, and `.ci/night fooling` runs all of them. A
+row that passes at night records its history if it has none. To record a history again, delete its file first.
 """
 
+import hashlib
 import json
+import lzma
 import re
+import shlex
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
-from commands import python
-from rows import FEATURES, VARIANTS, Row, pairs, possible, rows
+from commands import ROOT, command, python
+from rows import FEATURES, ROWS, VARIANTS, Row, pairs, possible, rows
 
 from sunder.harness.worlds.containers.engine import RUN_LABEL, open_engine
 from sunder.harness.worlds.containers.reap import reap_containers
+from sunder.history.journal import read_text
 
 HERE = Path(__file__).parent
+HISTORIES = HERE / "histories"
+
+SAMPLE = 7
+"""How many rows run live for each commit: one of the correct database, and the others with defects."""
 
 CLIENT = """\
 from database import *
@@ -34,18 +42,18 @@ class Fooling(Database):
 SMALL = "--nodes 3 --time 7s --rate 80 --concurrency 6 --keys 3 --seed 1 --recovery-time 6s"
 
 
-def cases() -> list:
-    return [
-        pytest.param(
-            row,
-            id="-".join([name, *(value for value in row[1].values() if value != "no")]),
-            marks=pytest.mark.docker
-            if (i == 0 and not variant.is_nightly) or variant.verdict == "valid"
-            else pytest.mark.nightly,
-        )
-        for name, variant in VARIANTS.items()
-        for i, row in enumerate(rows(name))
-    ]
+def choose_sample(commit: str) -> list[str]:
+    """Returns the names of the rows that run live for this commit. Each has another variant."""
+    shuffled = sorted(ROWS, key=lambda name: hashlib.sha256(f"{commit} {name}".encode()).digest())
+    one_each = {ROWS[name][0]: name for name in shuffled}
+    correct = [name for name in shuffled if VARIANTS[ROWS[name][0]].verdict == "valid"]
+    defects = [name for name in shuffled if name in one_each.values() and name not in correct]
+    return [correct[0], *defects[: SAMPLE - 1]]
+
+
+def current_commit() -> str:
+    """Returns the hash of the checked-out commit, or an empty text outside a repository."""
+    return subprocess.getoutput(f"git -C {shlex.quote(str(HERE))} rev-parse HEAD 2>/dev/null")
 
 
 def sunder(folder: Path, *words: str) -> dict:
@@ -71,17 +79,60 @@ def run(row: Row, folder: Path, more: str = "") -> dict:
     )
 
 
-@pytest.mark.parametrize("row", cases())
-def test_sunder_is_not_fooled(row: Row, tmp_path: Path) -> None:
-    variant, ended = VARIANTS[row[0]], run(row, tmp_path)
+def assert_not_fooled(name: str, ended: dict) -> None:
+    """Checks that the result of a row has the right verdict, for the right reason."""
+    variant = VARIANTS[ROWS[name][0]]
     expected = ("invalid", "unknown") if variant.verdict == "not valid" else (variant.verdict,)
     assert ended["verdict"] in expected, ended["message"]
     status = {"invalid": ("broken",), "unknown": ("open",)}.get(variant.verdict, ("broken", "open"))
     named = [each["name"] for each in ended["obligations"] if each["status"] in status]
-    assert variant.verdict == "valid" or any(re.fullmatch(variant.obligation, name) for name in named), named
+    assert variant.verdict == "valid" or any(re.fullmatch(variant.obligation, each) for each in named), named
+
+
+def attempt(name: str, folder: Path) -> Path:
+    """Runs a row in containers, checks its result, and returns its history."""
+    ended = run(ROWS[name], folder)
+    assert_not_fooled(name, ended)
     # The saved history alone gives the same verdict, without the client and its faults.
-    checked = sunder(tmp_path, "check", ended["path"])
+    checked = sunder(folder, "check", ended["path"])
     assert (checked["message"], checked["obligations"]) == (ended["message"], ended["obligations"])
+    return folder / ended["path"] / "history.jsonl.gz"
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.parametrize("name", ROWS)
+def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
+    history = attempt(name, tmp_path)
+    if not (HISTORIES / f"{name}.xz").exists():
+        text = read_text(history).replace(bytes(tmp_path), b"/test").replace(bytes(ROOT), b"/sunder")
+        (HISTORIES / f"{name}.xz").write_bytes(lzma.compress(text, preset=9 | lzma.PRESET_EXTREME))
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("name", choose_sample(current_commit()))
+def test_sunder_is_not_fooled_by_the_sample_of_this_commit(name: str, tmp_path: Path) -> None:
+    attempt(name, tmp_path)
+
+
+@pytest.mark.parametrize("name", ROWS)
+def test_a_recorded_attempt_does_not_fool_sunder(name: str, tmp_path: Path) -> None:
+    recorded, history = HISTORIES / f"{name}.xz", tmp_path / "history.jsonl"
+    assert recorded.exists(), (
+        f"record it: pytest -m nightly 'tests/fooling/test_fooling.py::test_sunder_is_not_fooled[{name}]'"
+    )
+    history.write_bytes(lzma.decompress(recorded.read_bytes()))
+    assert_not_fooled(name, json.loads(command(["check", str(history), "--json"])[1]))
+
+
+def test_every_recorded_history_belongs_to_a_row() -> None:
+    assert [file.name for file in HISTORIES.iterdir() if file.stem not in ROWS] == []
+
+
+def test_the_samples_of_many_commits_reach_every_row() -> None:
+    samples = [choose_sample(str(commit)) for commit in range(500)]
+    assert {len({ROWS[name][0] for name in sample}) for sample in samples} == {SAMPLE}
+    assert set().union(*samples) == set(ROWS)
 
 
 @pytest.mark.docker
