@@ -26,8 +26,12 @@ class ObservesNoise(Misses):
     observe = "date +%N"
 
 
-class NeverHeals(ReadOnly):
-    heal = "rm -f /tmp/readonly"
+class NeverHeals(sunder.Fault):
+    """It has a file of its own. Otherwise, the last heal of ReadOnly would end it too."""
+
+    inject = "touch /tmp/stuck"
+    heal = "rm -f /tmp/stuk"
+    observe = "ls /tmp | grep -c '^stuck' || true"
 
 
 class EndsEarly(ReadOnly):
