@@ -685,13 +685,11 @@ def availability(history: History) -> Expected:
     if not any(o.type == "ok" for o in asked):
         return Expected(Valid.UNKNOWN, set())
     final = [o for o in asked if o.invoke.meta.get("final")]
-    keys = {o.key for o in final}
-    found: Found = {
-        ("unavailable-after-heal", key, None)
-        for key in keys
-        if all(o.type != "ok" for o in final if o.key == key)
-    }
-    return _expected(found, not final or _hardly_tested(history, asked))
+    unread = {o.key for o in final} - {o.key for o in final if o.type == "ok"}
+    # If the last read of a key was still running when the history ended, it might have succeeded.
+    running = {key for key, last in {o.key: o for o in final}.items() if last.complete is None}
+    found: Found = {("unavailable-after-heal", key, None) for key in unread - running}
+    return _expected(found, not final or bool(unread) or _hardly_tested(history, asked))
 
 
 def _hardly_tested(history: History, asked: list[Operation]) -> bool:
