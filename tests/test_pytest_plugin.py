@@ -65,7 +65,7 @@ def test_a_failure_shows_its_witness_and_only_failures_keep_their_folders(tmp_pa
     )
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_all_workers_get_the_same_new_seeds(tmp_path: Path) -> None:
     out = session("-n2", "-rp", "--setup-only", "-kgreen", "--sunder-seeds=3 new", "-vv", at=tmp_path)
     assert out.returncode == 0, out.stdout

@@ -57,6 +57,7 @@ def test_thousands_of_unanswered_adds_do_not_slow_down_the_reads() -> None:
     assert [a.kind for a in verdict.anomalies] == ["no-sum"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("adds", "judged"), [(400, True), (3000, False)])
 def test_the_order_of_many_operations_is_judged_with_little_memory(adds: int, judged: bool) -> None:
     events = [Op(i, kind, "add", None, 1) for i in range(adds) for kind in ("invoke", "ok")]

@@ -37,6 +37,7 @@ def crowd(checker: str) -> Iterator[Op]:
         yield asked.complete_as("ok", answer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", BAD, ids=lambda f: f"{f.parent.name}/{f.stem}")
 def test_anomalies_are_found_after_many_correct_operations(file: Path) -> None:
     text, checker = file.read_text(), CHECKERS[file.parent.name]()

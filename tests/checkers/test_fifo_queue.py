@@ -71,6 +71,7 @@ def random_history(seed: int, order: str, *, unique: bool) -> History:
     return History(Header(guarantees={"queue": {"order": order}}), events)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("order", "step"), [("fifo", fifo), ("any", unordered)])
 @pytest.mark.parametrize("unique", [True, False])
 def test_a_queue_is_judged_like_a_model(

@@ -90,7 +90,7 @@ def test_no_checker_crashes_on_a_damaged_file(seed: int) -> None:
     judge(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @settings(parent=many, max_examples=2_000)
 @given(st.integers(0, 2**40))
 def test_no_checker_crashes_on_thousands_of_damaged_files(seed: int) -> None:

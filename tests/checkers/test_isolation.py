@@ -74,7 +74,7 @@ def compare(
     assert all(seen[level, right] > count / 20 for level in definitions for right in (True, False)), seen
 
 
-@pytest.mark.parametrize("count", [400, pytest.param(2_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [400, pytest.param(2_000, marks=pytest.mark.nightly)])
 def test_the_checker_rules_out_exactly_the_impossible_levels(count: int) -> None:
     compare(random_transactions.history, impossible, DEFINITIONS, count)
 

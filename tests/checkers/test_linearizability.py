@@ -110,6 +110,7 @@ def register_of(events: list[Op]) -> Register:
     return found
 
 
+@pytest.mark.slow
 def test_a_search_visits_few_states() -> None:
     events = long(20_000, clients=10, deletes=20, unanswered=10)
     found = search(register_of(events))

@@ -165,7 +165,7 @@ def hold(name: str, of: Tiny, examples: int) -> None:
     held()
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("name", sorted(set(PROOFS) - set(WHOLE)))
 def test_a_witness_is_sufficient_and_each_operation_is_necessary(name: str, examples: int) -> None:
     hold(name, PROOFS[name].of, examples)

@@ -124,6 +124,7 @@ def some_order(model: sunder.Model, state: Any, ops: list[Operation]) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_the_verdict_agrees_with_brute_force(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     model, _ = MODELS[name]

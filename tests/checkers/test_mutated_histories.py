@@ -65,7 +65,7 @@ def test_a_change_in_a_valid_history_is_found(name: str) -> None:
     assert kinds(name, MUTATIONS[name], 3)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_changes_in_six_valid_histories_are_found(name: str) -> None:
     tried = [kinds(name, MUTATIONS[name], seed) for seed in SEEDS_SLOW]

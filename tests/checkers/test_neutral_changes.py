@@ -179,7 +179,7 @@ def test_a_change_without_meaning_keeps_the_verdict(name: str, change: str) -> N
         hold(name, CHANGES[change], OF[name], FEW // 4)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("name", OF)
 def test_changes_without_meaning_keep_many_verdicts(name: str, change: str) -> None:

@@ -138,6 +138,7 @@ def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: P
     assert 'id="obligations"' in report
 
 
+@pytest.mark.slow
 def test_a_night_says_what_its_file_waives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("night.yaml").write_text("{nemeses: kill, seeds: 1, defaults: {time: 1s, waive: [fault, heal]}}")

@@ -201,13 +201,13 @@ def hold(name: str, of: Tiny, examples: int) -> None:
     agreed()
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("name", PROOFS)
 def test_a_checker_agrees_with_its_definition(name: str, examples: int) -> None:
     hold(name, PROOFS[name].of, examples)
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 def test_linearizability_finds_siblings_that_no_register_returns(examples: int) -> None:
     hold("linearizability", REGISTERS, examples)
 

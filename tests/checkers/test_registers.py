@@ -123,6 +123,6 @@ def ruled_out(found: list[Transaction]) -> tuple[str, ...]:
     return levels.ruled_out(names.union(f.name for f in more))
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(2_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [300, pytest.param(2_000, marks=pytest.mark.nightly)])
 def test_the_checker_rules_out_levels_without_a_valid_order(count: int) -> None:
     compare(random_registers, ruled_out, LEVELS, count)

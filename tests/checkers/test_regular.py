@@ -30,6 +30,7 @@ def holds(history: History) -> None:
         assert 1 <= len(anomaly.witness) <= OPERATIONS_MAX
 
 
+@pytest.mark.slow
 @settings(parent=many, max_examples=400)
 @given(tiny)
 def test_regularity_agrees_with_its_definition(history: History) -> None:
@@ -43,6 +44,7 @@ def test_regularity_agrees_with_its_definition_on_many_histories(history: Histor
     holds(history)
 
 
+@pytest.mark.slow
 @settings(parent=many, max_examples=400)
 @given(overlapping_histories())
 def test_overlapping_long_calls_agree_with_the_definition(history: History) -> None:

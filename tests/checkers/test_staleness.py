@@ -17,7 +17,7 @@ from sunder.history.history import History
 from sunder.history.op import Header, Op
 
 
-@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [FEW, pytest.param(MANY, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("of", [REGISTERS, REPLICAS], ids=["siblings", "single-values"])
 def test_missing_writes_are_counted(of: Tiny, examples: int) -> None:
     @settings(parent=many, max_examples=examples)

@@ -29,6 +29,7 @@ def agree(checker: Linearizability, history: History) -> Verdict:
     return plain
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(several_registers())
 def test_linearizability_of_registers_of_every_model(history: History) -> None:

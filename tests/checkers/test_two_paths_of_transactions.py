@@ -58,6 +58,7 @@ def test_random_histories_get_the_same_verdict_at_every_level(count: int) -> Non
     assert seen["none"] > count / 10
 
 
+@pytest.mark.slow
 def test_random_histories_with_final_reads_show_the_same_lost_commits() -> None:
     names = ("parallel-snapshot-isolation", "snapshot-isolation", "serializable")
     seen: Counter[tuple[Valid, bool]] = Counter()
@@ -73,6 +74,7 @@ def test_random_histories_with_final_reads_show_the_same_lost_commits() -> None:
     assert min(seen[Valid.VALID, False], seen[Valid.INVALID, False], seen[Valid.INVALID, True]) > 20, seen
 
 
+@pytest.mark.slow
 def test_dense_random_histories_get_the_same_verdict_at_every_level() -> None:
     """These transactions use only one or two lists, and often append to a list twice."""
     names = list(LEVELS)

@@ -12,7 +12,7 @@ from commands import ROOT, TESTS, python
 from parts import NIGHT, PARTS, RUN, Suite, find_part
 
 LIST_PARTS = """
-import json, sys, pytest
+import json, pathlib, sys, pytest
 
 class Lister:
     @pytest.hookimpl(wrapper=True)
@@ -20,7 +20,8 @@ class Lister:
         from selection import part_of
 
         yield
-        json.dump({test.nodeid: getattr(part_of(test), "name", None) for test in items}, open(sys.argv[1], "w"))
+        parts = {test.nodeid: getattr(part_of(test), "name", None) for test in items}
+        pathlib.Path(sys.argv[1]).write_text(json.dumps(parts))
 
 sys.exit(pytest.main(["--collect-only", "-qqq", "-n", "0", "-m", ""], [Lister()]))
 """

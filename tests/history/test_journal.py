@@ -261,6 +261,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @law
 @given(st.lists(st.tuples(json_values, st.dictionaries(st.text(), json_values, max_size=2)), max_size=5))
 def test_any_json_value_is_read_back_unchanged(content: list[tuple[Any, dict[str, Any]]]) -> None:

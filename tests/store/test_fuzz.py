@@ -91,6 +91,7 @@ _UNFINISHED = (
 )
 
 
+@pytest.mark.slow
 @given(throws)
 @example([("a", "http", _UNFINISHED)])
 @ordinarily
@@ -98,7 +99,7 @@ def test_garbage_changes_no_key_and_crashes_no_node(thrown: list[tuple[str, str,
     _throw_in_the_simulator(thrown)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @given(throws)
 @thoroughly
 def test_much_garbage_changes_no_key_and_crashes_no_node(thrown: list[tuple[str, str, bytes]]) -> None:
@@ -147,6 +148,7 @@ def _throw_at_processes(
     assert ring.everything(garbage.KEPT) == before
 
 
+@pytest.mark.slow
 @given(thrown=throws)
 @settings(ordinarily, suppress_health_check=[*HealthCheck])
 def test_garbage_over_sockets_changes_no_key_and_ends_no_process(

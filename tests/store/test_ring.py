@@ -73,6 +73,7 @@ def walk(owners: tuple[str, ...], changes: list[tuple[str, int]]) -> Iterator[tu
         yield kind, owners
 
 
+@pytest.mark.slow
 @given(CHANGES, st.sampled_from([32, 64, 100]))
 def test_changes_move_few_ranges_and_keep_the_loads_equal(
     changes: list[tuple[str, int]], token_ranges: int

@@ -148,6 +148,7 @@ def test_metrics_and_status_are_served(ring: NodeProcesses) -> None:
     assert json.loads(ring.ask("a", "GET", "/status").body)["node"] == "a"
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_kill_9_of_all_nodes(tmp_path: Path) -> None:
     with NodeProcesses(tmp_path) as ring:
         assert {ring.put("abc"[i % 3], f"k{i}", b"%d" % i).status for i in range(60)} == {204}

@@ -219,6 +219,7 @@ def judge(seed: int) -> int:
     return run.oldest_ns
 
 
+@pytest.mark.slow
 def test_the_horizon_is_never_too_low_and_hardly_too_high_when_all_is_calm() -> None:
     oldest = [judge(seed) for seed in range(1)]
     assert max(oldest) > 3 * SECOND, "nothing ever diverged for long: this proves nothing"

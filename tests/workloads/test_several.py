@@ -7,6 +7,7 @@ import pytest
 import sunder
 
 
+@pytest.mark.slow
 def test_each_workload_is_judged_by_its_own_checkers() -> None:
     result = sunder.run(workload="cas-register,queue", time="20s", seed=1)
     verdicts = {each.checker: each.valid for each in result.checks}
@@ -20,6 +21,7 @@ def test_each_workload_is_judged_by_its_own_checkers() -> None:
     assert sunder.replay(result.schedule).history.events == result.history.events
 
 
+@pytest.mark.slow
 def test_a_bug_in_one_of_them_is_found() -> None:
     options = {"isolation": "read-uncommitted", "guaranteed_isolation": "strict-serializable"}
     result = sunder.run(workload="unique-ids,queue", time="20s", seed=1, options=options)

@@ -139,6 +139,7 @@ def test_a_commit_on_a_merged_branch_is_found(repository: Repository, tmp_path: 
     assert culprit(tmp_path, "lost") == guilty
 
 
+@pytest.mark.slow
 def test_a_commit_that_was_reverted_is_innocent(repository: Repository, tmp_path: Path) -> None:
     repository.commit("Simplify hints", add="lost")
     repository.commit("Revert: Simplify hints", remove="lost")
@@ -238,6 +239,7 @@ def test_the_author_of_a_new_check_is_not_blamed_for_what_it_finds(
     assert (found.commits, found.between) == ((), f"{good}..{check}")
 
 
+@pytest.mark.slow
 def test_binary_files_and_settings_of_git_do_not_hide_the_cause(
     repository: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -416,6 +418,7 @@ def test_a_bug_names_no_run_outside_the_folder_of_the_campaign(nights: Nights, r
     assert nights.outcomes.bugs(night)[LOST].run is None
 
 
+@pytest.mark.slow
 def test_three_nights_show_three_bugs_and_then_one(repository: Repository, nights: Nights) -> None:
     assert nights.run((), ()).entries == ()
     files = {name: name.replace("/", "-") for name in (LOST, DIVERGED, "siblings/unresolved", "causal/cycle")}
@@ -455,6 +458,7 @@ def test_an_interrupted_search_keeps_the_causes_that_it_found(repository: Reposi
     assert [*nights.outcomes.bugs(nights.outcomes.nights()[0])] == [guilty]
 
 
+@pytest.mark.slow
 def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, nights: Nights) -> None:
     one = repository.commit("Simplify hints", add="lost_writes-lost-hint")
     two = repository.commit("Simplify reads", add="lost_writes-lost-read")
@@ -463,6 +467,7 @@ def test_each_cause_of_a_failure_has_all_its_jobs(repository: Repository, nights
     assert named(nights.run((LOST,), ()))[two] == (1, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("job", "shown"), [((LOST,), 2), (None, 1)])
 @pytest.mark.parametrize("hidden", [LOST, DIVERGED])
 def test_a_bug_is_found_behind_another_one(
@@ -622,6 +627,7 @@ def test_a_branch_answers_for_the_failures_of_its_checkers(
     assert nights.run((LOST,), since=main).exit_code == 1
 
 
+@pytest.mark.slow
 def test_a_failure_of_a_branch_does_not_join_a_bug_of_the_main_branch(
     repository: Repository, nights: Nights
 ) -> None:
@@ -718,6 +724,7 @@ def test_a_new_bug_is_not_named_after_an_old_one_in_the_same_jobs(
     ]
 
 
+@pytest.mark.slow
 def test_a_new_bug_is_found_behind_an_old_one_with_the_same_failure(
     repository: Repository, nights: Nights, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -760,6 +767,7 @@ def test_a_damaged_small_run_does_not_cost_the_summary(
     assert [entry.bug.id for entry in nights.summary(night).entries] == [LOST]
 
 
+@pytest.mark.slow
 def test_a_bug_is_named_after_its_worst_failure_in_all_jobs(repository: Repository, nights: Nights) -> None:
     stale, diverged, lost = "sessions/stale-read", "convergence/diverged", "lost_writes/vanished"
     for failure in (stale, diverged):

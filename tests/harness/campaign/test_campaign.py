@@ -417,6 +417,7 @@ def stored(folder: Path) -> dict[int, tuple[Any, ...]]:
             return {}
 
 
+@pytest.mark.slow
 def test_kill_9_loses_only_the_running_job(alone: Path) -> None:
     (alone / "night.yaml").write_text("seeds: [1, 2, 3, 16, 4]\n")
     script = (
@@ -582,6 +583,7 @@ def test_the_headline_and_junit_count_the_jobs_that_ran(tmp_path: Path) -> None:
     assert told == {("planted bugs", "no-dots is found"): [], ("dynamo", clean.label): []}
 
 
+@pytest.mark.slow
 def test_a_night_that_reached_its_time_limit_does_not_pass() -> None:
     told = campaign("seeds: [1, 2]", "--budget", "0.000001s", code=2).err
     assert "the budget is spent; 2 jobs were not run" in told
@@ -607,6 +609,7 @@ def test_the_summary_stays_below_a_mebibyte_with_failures_first(tmp_path: Path) 
     assert len(text.encode()) < 1 << 20
 
 
+@pytest.mark.slow
 def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     out, err = campaign("seeds: 5..9\nnemeses: kill", "--workers", "2", code=1)
     assert out.startswith("INVALID  night shows 2 bugs, all of them new.")
@@ -617,6 +620,7 @@ def test_the_command_prints_failure_groups_and_the_summary_paths() -> None:
     assert "--seed 7" in Path("runs/night/summary.md").read_text()
 
 
+@pytest.mark.slow
 def test_the_remaining_jobs_can_be_resumed_after_the_time_limit() -> None:
     told = campaign("seeds: 3", "--budget", "0.000001s", code=2)
     assert "1 configuration did not run in time" in told.out
@@ -636,6 +640,7 @@ def test_ctrl_c_exits_with_130_and_prints_how_to_continue(monkeypatch: pytest.Mo
     assert "continue with `sunder campaign night.yaml --resume`" in told
 
 
+@pytest.mark.slow
 def test_a_full_disk_during_the_search_for_commits_keeps_the_summary(monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: Any, **_more: Any) -> None:
         problem = sqlite3.OperationalError("database or disk is full")
@@ -649,6 +654,7 @@ def test_a_full_disk_during_the_search_for_commits_keeps_the_summary(monkeypatch
     assert "--seed 7" in Path("runs/night/summary.md").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "column", "value"),
     [
@@ -695,6 +701,7 @@ def test_a_damaged_database_is_refused_before_the_night_begins(damage: str) -> N
         assert "campaign.sqlite is damaged" in refused([name, "night.yaml"])
 
 
+@pytest.mark.slow
 def test_the_page_of_a_night_does_not_say_ended_during_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
     page, seen = Path("runs/night/index.html"), list[str]()
     monkeypatch.setattr(grouping, "group", lambda *_: seen.append(page.read_text()))
@@ -703,6 +710,7 @@ def test_the_page_of_a_night_does_not_say_ended_during_the_search(monkeypatch: p
     assert ">Ended<" in page.read_text()
 
 
+@pytest.mark.slow
 def test_ctrl_c_during_the_search_for_commits_keeps_the_summary(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(*_: Any, **_more: Any) -> None:
         raise KeyboardInterrupt
@@ -731,6 +739,7 @@ def test_failures_of_real_databases_are_shrunk_on_real_nodes(
     assert shrunk == [("etcd", "docker")]
 
 
+@pytest.mark.slow
 def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: pytest.MonkeyPatch) -> None:
     stored: list[int] = []
 
@@ -747,6 +756,7 @@ def test_a_failure_stays_known_if_its_worker_dies_while_shrinking(monkeypatch: p
     assert stored == [1]
 
 
+@pytest.mark.slow
 def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str | None] = []
 
@@ -761,6 +771,7 @@ def test_a_resumed_night_shrinks_the_failures_that_were_left(monkeypatch: pytest
     assert left == [left[0]] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("world", "order"), [("sim", [7, "shrink", 5]), ("docker", [7, 5, "shrink"])])
 def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
     world: str, order: list[Any], alone: Path, monkeypatch: pytest.MonkeyPatch
@@ -781,6 +792,7 @@ def test_failures_on_real_nodes_are_shrunk_after_all_jobs_have_run(
     assert happened == [7, "shrink"]  # also if the budget ends before the other jobs
 
 
+@pytest.mark.slow
 def test_a_long_answer_of_a_database_does_not_end_the_night() -> None:
     told = campaign("seeds: [18, 118, 1]\nnemeses: kill", code=255).out
     assert "night shows 1 bug" in told  # both seeds failed for the same reason

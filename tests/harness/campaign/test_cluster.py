@@ -92,6 +92,7 @@ def test_a_batch_returns_unstarted_jobs_when_its_time_is_up() -> None:
     assert answers(1, 2, 3, seconds=0) == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_worker_continues_after_a_job_crashed_its_process() -> None:
     crashed, passed = answers(13, 1)
@@ -100,6 +101,7 @@ def test_a_worker_continues_after_a_job_crashed_its_process() -> None:
     assert passed.verdict is Valid.VALID
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("processes")
 def test_a_batch_can_run_another_version_of_the_code(tmp_path: Path) -> None:
     variant = apply.apply(MUTANTS["no-dots"], tmp_path / "copy")
@@ -301,7 +303,7 @@ def test_a_night_can_be_resumed_after_its_scheduler_was_lost(alone: Path, dask: 
     assert not done & rest
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_worker_with_another_build_gets_no_jobs(alone: Path, dask: Machines) -> None:
     (alone / "other.py").write_text("WORKLOADS = ()\n")
     dask.worker(SUNDER_PLUGINS=str(alone / "other.py"), FAKE_NOTES=str(alone / "others"))

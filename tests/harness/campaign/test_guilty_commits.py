@@ -78,7 +78,7 @@ def test_a_night_names_the_commits_that_broke_the_store_and_no_others(
     assert {bug["commit"]["author"] for bug in found} == {"Bea"}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_workers_of_a_cluster_search_for_the_guilty_commit(tmp_path: Path) -> None:
     pytest.importorskip("distributed", reason="Dask is not installed: pip install -e '.[cluster]'")
     checkout = Checkout(tmp_path / "checkout")

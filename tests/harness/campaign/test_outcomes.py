@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job
 from sunder.harness.campaign.outcomes.database import Count, Outcomes
@@ -17,6 +19,7 @@ def job(seed: int, **flags: object) -> Job:
     return Job(resolve({**flags, "seed": seed}))
 
 
+@pytest.mark.slow
 def test_settings_are_written_once_for_all_seeds_and_a_row_stays_small(tmp_path: Path) -> None:
     with closing(Outcomes(tmp_path / "c.sqlite")) as outcomes:
         night = outcomes.begin("2024-01-01", None, 1_000)

@@ -308,6 +308,7 @@ def test_the_text_for_chat_services_is_short(outcomes: Outcomes) -> None:
     assert len(exports.body(s, "")["text"]) <= message.TEXT_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("hurried", "fake_workers")
 def test_a_failing_webhook_does_not_change_the_exit_code(monkeypatch: pytest.MonkeyPatch) -> None:
     with listening(200, 404) as (url, heard):

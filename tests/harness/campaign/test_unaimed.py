@@ -255,6 +255,7 @@ def test_all_lets_each_seed_choose_a_few_families_that_are_possible(run: Any) ->
     }
 
 
+@pytest.mark.slow
 def test_the_seed_varies_everything_that_the_user_has_not_chosen(run: Any) -> None:
     free = {"nodes": None, "concurrency": None, "options": {"cache": 1000}}
     configs = [

@@ -55,6 +55,7 @@ def outcome(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_bytes_whatever_the_hash_seed(place: Path) -> None:
     words = ["run", "--preset", "cart", "--time", "3s", "--seed", "4", "--json"]
     one = outcome(sunder(place, *words, PYTHONHASHSEED="1"))
@@ -92,6 +93,7 @@ def test_a_planted_bug_ends_red_with_a_witness_and_is_reproduced(red: Red) -> No
     assert again.stdout.startswith("REPRODUCED  byte for byte  ")
 
 
+@pytest.mark.slow
 def test_a_run_continues_from_one_moment_with_several_seeds(red: Red) -> None:
     words = ["replay", str(red.place / "runs" / "latest"), "--until", "1s", "--branches"]
     done = sunder(red.place, *words, "2..3")
@@ -105,6 +107,7 @@ def test_a_run_continues_from_one_moment_with_several_seeds(red: Red) -> None:
     assert late.returncode == 254 and "choose an earlier time" in late.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("until", "told"),
     [

@@ -256,6 +256,7 @@ VALUES = st.one_of(
 ENTRIES = st.lists(st.dictionaries(st.sampled_from(FIELDS), VALUES), max_size=3)
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.one_of(ENTRIES.map(lambda entries: msgspec.json.encode(entries).decode()), st.text()))
 def test_any_text_is_a_schedule_or_is_refused_in_one_sentence(text: str) -> None:

@@ -152,6 +152,7 @@ def list_arguments(result: sunder.Result, name: str) -> list[Any]:
     return [call["arguments"][name] for call in calls if name in call["arguments"]]
 
 
+@pytest.mark.slow
 def test_a_correct_database_is_valid_although_its_answers_vary(run: Any) -> None:
     result = run(faults=KILL, time="3s")
     assert result.verdict == "valid", result.message
@@ -160,6 +161,7 @@ def test_a_correct_database_is_valid_although_its_answers_vary(run: Any) -> None
     assert "term" in verdict_of(result).not_judged
 
 
+@pytest.mark.slow
 def test_arguments_come_from_hints_strategies_and_earlier_answers(run: Any) -> None:
     result = run()
     assert {*list_arguments(result, "word")} == {"xa", "xb", "xc"}
@@ -170,6 +172,7 @@ def test_arguments_come_from_hints_strategies_and_earlier_answers(run: Any) -> N
     )
 
 
+@pytest.mark.slow
 def test_every_pair_runs_at_once_and_the_report_has_their_table(run: Any, tmp_path: Path) -> None:
     result = run(runs=tmp_path)
     pairs = verdict_of(result).evidence["pairs"]
@@ -195,18 +198,20 @@ def test_answers_that_no_serial_order_gives_are_invalid_also_without_the_databas
     assert sunder.check(result.history).anomalies == result.anomalies
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_read_that_changes_after_a_restart_is_invalid(run: Any) -> None:
     result = run("forgets", faults=KILL)
     changed = next(each for each in result.anomalies if each.kind == "changed")
     assert changed.table[-1][0] == "at the end"
 
 
+@pytest.mark.slow
 def test_a_read_that_is_refused_after_a_restart_is_not_valid(run: Any) -> None:
     result = run("hides", faults=KILL)
     assert result.verdict != "valid" and "not found" in str(result.obligations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("defect", "reason"),
     [
@@ -222,6 +227,7 @@ def test_a_database_that_agrees_with_itself_in_vain_is_not_valid(run: Any, defec
     assert any(reason in each.text for each in result.obligations if each.status == "open")
 
 
+@pytest.mark.slow
 def test_a_dead_database_is_not_valid(run: Any) -> None:
     assert run(faults=[{"at": "0s", "fault": "kill", "nodes": "all"}]).verdict == "unknown"
 
@@ -239,6 +245,7 @@ def test_a_failure_is_shrunk_to_two_calls_and_becomes_a_test(run: Any, tmp_path:
         next(each for name, each in namespace.items() if name.startswith("test_"))()
 
 
+@pytest.mark.slow
 def test_a_recorded_case_can_call_only_marked_methods(run: Any) -> None:
     schedule = msgspec.json.decode(msgspec.json.encode(run(time="100ms").schedule))
     schedule["ops"][0]["value"]["burst"][0]["method"] = "ask"
@@ -251,11 +258,13 @@ def test_a_recorded_case_can_call_only_marked_methods(run: Any) -> None:
     assert "has not run" in str([op.complete for op in sunder.replay(schedule).history.client])
 
 
+@pytest.mark.slow
 def test_a_single_client_may_read_a_revision_that_later_cases_have_raised(run: Any) -> None:
     result = run(concurrency=1, time="400ms")
     assert result.verdict == "valid", result.message
 
 
+@pytest.mark.slow
 def test_a_rare_refusal_in_a_serial_run_specifies_nothing(run: Any) -> None:
     result = run("busy", time="600ms")
     assert result.verdict == "valid", result.message
@@ -310,6 +319,7 @@ def test_the_built_in_databases_are_valid_under_faults(system: str) -> None:
     assert any(each.get("type") == "info" for each in answers), "some calls got no answer"
 
 
+@pytest.mark.slow
 def test_weak_isolation_is_found_without_a_model() -> None:
     assert (
         sunder.run(**{**SMALL, "system": "txdb", "options": WEAK, "time": "5s", "rate": 100}).verdict

@@ -68,6 +68,7 @@ def test_one_part_of_a_plan_destroys_one_node_unless_it_is_unrestricted() -> Non
     assert len(set[str]().union(*hit(unrestricted=True))) > 2
 
 
+@pytest.mark.slow
 def test_lost_writes_of_an_unrestricted_run_are_counted_but_not_invalid() -> None:
     lost = 0
     for seed in range(1, 4):

@@ -169,6 +169,7 @@ class Flaky(Register):
         return super().read(key)
 
 
+@pytest.mark.slow
 def test_errors_do_not_end_the_sample_of_old_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audits, "COMPARED_KEYS_MAX", 1)
     run(Flaky, recovery_time_seconds=1)

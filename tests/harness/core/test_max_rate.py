@@ -213,6 +213,7 @@ class Caching(Register):
         return vars(self).setdefault(key, found) if found else None
 
 
+@pytest.mark.slow
 def test_a_stale_read_is_found() -> None:
     result = run(Caching, keys=2)
     assert result.verdict is sunder.Valid.INVALID
@@ -248,6 +249,7 @@ def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]
     return {(int(op.process) % 4, op.f, op.type, op.error) for op in done}
 
 
+@pytest.mark.slow
 def test_clients_that_hang_are_replaced_and_do_nothing_unrecorded() -> None:
     result, late = run(Hanging, time_seconds=2.5), "TimeoutError: no answer in 0.3 s"
     assert list_outcomes(result) >= {(0, "put", "info", late), (1, "get", "fail", late)}
@@ -263,6 +265,7 @@ class Dying(Register):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_a_process_that_dies_is_replaced() -> None:
     result = run(Dying, time_seconds=2)
     assert {each[1:] for each in list_outcomes(result)} >= {
@@ -278,6 +281,7 @@ class Stuck(Register):
         ctypes.PyDLL(None).sleep(1_000)  # keeps the lock of the interpreter
 
 
+@pytest.mark.slow
 def test_a_process_that_is_stuck_is_killed() -> None:
     outcomes = list_outcomes(run(Stuck, time_seconds=1))
     assert ("put", "info", "TimeoutError: no answer in 0.2 s") in {each[1:] for each in outcomes}
@@ -290,6 +294,7 @@ class Large(Register):
         return f"{os.getpid()}-{time.monotonic_ns()}-" * 1_000
 
 
+@pytest.mark.slow
 def test_events_that_exceed_an_atomic_write_arrive_whole() -> None:
     ids = [op.value for op in of_clients(run(Large, "unique-ids")) if op.type == "ok"]
     assert len(ids) > 10
@@ -313,6 +318,7 @@ class Broken(Register):
         raise KeyError("oops")
 
 
+@pytest.mark.slow
 def test_an_unlisted_exception_of_a_client_spoils_the_run() -> None:
     result = run(Broken, "unique-ids", time_seconds=0.5)
     assert result.verdict is sunder.Valid.HARNESS_ERROR
@@ -335,6 +341,7 @@ def test_the_option_takes_max_and_no_other_word() -> None:
         sunder.run(rate="inf")
 
 
+@pytest.mark.slow
 def test_simulated_time_advances_even_if_all_operations_fail_at_once() -> None:
     faults = "- {at: 0.2s, fault: kill, nodes: [n1, n2, n3]}"
     test = sunder.Test(

@@ -25,6 +25,7 @@ def run(faults: str, **settings: Any) -> tuple[Valid, Verdict]:
     return done.verdict, next(check for check in done.checks if check.checker == "outages")
 
 
+@pytest.mark.slow
 def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
     verdict, measured = run(ALL_KILLED)
     assert (verdict, measured.judged) == (Valid.VALID, False)
@@ -38,6 +39,7 @@ def test_an_outage_is_measured_and_a_limit_makes_the_run_invalid() -> None:
     assert "the first operation that succeeded after the outage" in outage.why
 
 
+@pytest.mark.slow
 def test_a_run_with_faults_says_how_long_the_database_was_down(alone: Path) -> None:
     words = ["run", "--time", "4s", "--seed", "3"]
     out = printed([*words, "--faults", ALL_KILLED]).out

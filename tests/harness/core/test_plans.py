@@ -95,6 +95,7 @@ def in_parts() -> Result:
     return run(**WIPES)
 
 
+@pytest.mark.slow
 def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result) -> None:
     assert in_parts.verdict is Valid.VALID
     (quiesce,) = made(in_parts, "quiesce")

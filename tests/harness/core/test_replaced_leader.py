@@ -64,6 +64,7 @@ def pausing(nodes: str) -> Settings:
     )
 
 
+@pytest.mark.slow
 def test_a_replaced_leader_that_still_answers_is_found_by_pausing_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -114,6 +114,7 @@ def test_hints_are_read_before_replicas(result: Result) -> None:
     assert [o.f for o in looks] == ["hints"] * 5 + ["replica"] * 5
 
 
+@pytest.mark.slow
 def test_a_run_that_continues_with_another_seed_is_the_same_until_then() -> None:
     first, second, third = (run(reseed=reseed) for reseed in (None, "2s:1", "2s:2"))
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
@@ -18,6 +20,7 @@ SETTINGS = Settings(
 )
 
 
+@pytest.mark.slow
 def test_collecting_metrics_does_not_affect_a_run(tmp_path: Path) -> None:
     with_metrics, without = run_settings(SETTINGS, folder=tmp_path), run_settings(SETTINGS)
     assert with_metrics.recorded.trace == without.recorded.trace

@@ -99,6 +99,7 @@ def run(kind: type[sunder.Client], guarantee: str = "linearizable", **more: Any)
 heard: list[Progress] = []
 
 
+@pytest.mark.slow
 def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> None:
     outcomes = [window_histories.compare(seed, tmp_path) for seed in range(100)]
     assert [each for each in outcomes if each[1] != each[2]] == []

@@ -51,6 +51,7 @@ def judged_with(checker: Any, allowed: ResourceLimits, monkeypatch: pytest.Monke
         return check_all(history, ["availability", "lost_writes"], around=allowed.step)
 
 
+@pytest.mark.slow
 def test_an_endless_checker_is_stopped_at_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     endless, after = judged_with(Endless, ResourceLimits(seconds=2), monkeypatch)
     assert (endless.valid, endless.judged) == (Valid.UNKNOWN, True)

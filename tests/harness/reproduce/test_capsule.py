@@ -116,6 +116,7 @@ def test_a_link_in_a_run_never_brings_a_private_file_into_a_capsule_or_report(ca
         assert "is a symbolic link, but a run may contain only files" in refused(words)
 
 
+@pytest.mark.slow
 def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
     def sunder(*words: str, at: Path) -> str:
         done = python("-P", "-m", "sunder", *words, at=at)
@@ -184,6 +185,7 @@ Recording.begin(configuration.resolve({"system": plugins.system_in("mine.py"), "
 """
 
 
+@pytest.mark.slow
 def test_a_capsule_has_the_small_files_for_the_nodes_and_names_the_others(calm: Path) -> None:
     Path("conf").mkdir()
     own = {"server.py": "serve()", "conf/db.toml": "a = 1", "password": "secret", "large": "x" * 2_000_000}

@@ -129,6 +129,7 @@ def test_a_valid_job_is_repeated_only_on_request(second: SecondProcess) -> None:
     assert asked == [None, None, "same"]
 
 
+@pytest.mark.slow
 def test_a_campaign_repeats_a_share_of_its_jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", PATH)
     monkeypatch.setenv("LEAK", "uuid4")

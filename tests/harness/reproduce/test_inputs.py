@@ -70,6 +70,7 @@ def test_options_without_effect_are_refused_with_until(calm: Path, words: list[s
     assert "--until does not repeat the whole run" in refused(["replay", str(calm), "--until", "1s", *words])
 
 
+@pytest.mark.slow
 def test_all_faults_of_a_replayed_swarm_are_healed() -> None:
     """To repeat a run from containers, sunder tries several seeds in the simulator. Each of these runs must heal all
     faults."""

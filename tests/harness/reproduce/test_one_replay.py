@@ -19,6 +19,7 @@ from sunder.nemeses.target import LEADER
 SHORT: dict[str, Any] = {"time": "2s", "seed": 1, "nemesis": "none"}
 
 
+@pytest.mark.slow
 def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
     printed(["run", "--time", "2s", "--seed", "1", "--nemesis", "none", "--runs", "command"])
     folder, other = sunder.run(runs="api", **SHORT).folder, Path("command/latest")
@@ -29,6 +30,7 @@ def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
     assert sunder.replay(folder).reproduced
 
 
+@pytest.mark.slow
 def test_without_a_directory_for_runs_no_file_is_written(alone: Path) -> None:
     result = sunder.run(**SHORT)
     again = sunder.replay(result, times=2)
@@ -38,6 +40,7 @@ def test_without_a_directory_for_runs_no_file_is_written(alone: Path) -> None:
     assert (result.folder, again.folder, [*alone.iterdir()]) == (None, None, [])
 
 
+@pytest.mark.slow
 def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_leader(
     alone: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

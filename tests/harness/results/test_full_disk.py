@@ -119,6 +119,7 @@ def test_a_planted_bug_without_space_for_its_copy_of_the_store_is_reported_in_on
     assert told.endswith("free some space, or set TMPDIR to another folder\n") and told.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -> None:
     settings = resolve({"workload": "register", "time": "6s", "seed": 5, "nemesis": "kill"})
     whole = run_settings(settings)
@@ -135,6 +136,7 @@ def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -
     assert output.project(saved, output.SAVED) == output.project(whole, output.SAVED)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fake_workers")
 @pytest.mark.parametrize(("seed", "code"), [(7, 1), (8, 255), (1, 255)])
 def test_a_campaign_on_a_full_disk_still_reports_the_last_job(

@@ -47,6 +47,7 @@ def test_the_schema_in_the_docs_is_up_to_date() -> None:
     jsonschema.Draft202012Validator.check_schema(SCHEMA)
 
 
+@pytest.mark.slow
 def test_results_match_the_schema(ran: Path) -> None:
     written = msgspec.json.decode((ran / run_files.RESULTS).read_bytes())
     assert written["verdict"] == "invalid"

@@ -177,6 +177,7 @@ def command(tmp_path: Path) -> list[str]:
     return [sys.executable, "-m", "sunder", "serve", str(tmp_path / "runs"), "--port", "0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_silent_clients_block_nobody_and_serve_exits_cleanly(command: list[str], number: int) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as server:

@@ -16,6 +16,7 @@ from sunder.history.history import History
 from sunder.history.op import Header, Op
 
 
+@pytest.mark.slow
 def test_late_operations_of_a_long_run_are_as_small_as_early_ones_and_every_cart_is_judged() -> None:
     result = sunder.run(time="32s", nemesis="none", nodes=3, rate=60, seed=1)
     assert result.verdict == "valid"

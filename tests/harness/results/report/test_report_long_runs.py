@@ -34,6 +34,7 @@ def lines_of(data: dict) -> set[int]:
     return {*accumulate(data["line"])}
 
 
+@pytest.mark.slow
 def test_a_run_that_is_three_times_as_long_has_no_larger_report(html: str):
     assert len(html) < 1.1 * len(long_runs.soak(HOUR, rate=500, counted=5_000).render()) < 500_000
 

@@ -120,6 +120,7 @@ def test_a_fault_on_clients_that_do_not_run_is_not_verified() -> None:
     play(scene)
 
 
+@pytest.mark.slow
 def test_no_process_of_a_client_outlives_the_run() -> None:
     pids: list[int] = []
 

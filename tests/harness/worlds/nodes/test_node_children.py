@@ -88,6 +88,7 @@ def test_a_process_that_ignores_sigterm_is_killed(
     play(forking, scene)
 
 
+@pytest.mark.slow
 def test_a_pause_includes_child_processes(forking: RunningNode, tmp_path: Path) -> None:
     async def scene() -> None:
         await forking.launch()

@@ -238,6 +238,7 @@ def test_other_worlds_refuse_points(words: str, reason: str, tmp_path: Path) -> 
     assert reason in told.err
 
 
+@pytest.mark.slow
 def test_a_program_with_threads_children_and_signals_survives_many_holds(busy: Path) -> None:
     ended = python("-c", TRACES, "200", at=busy)
     assert ended.stdout == "True 0 True\n", ended.stderr

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 import sunder
 from sunder.history.history import Operation
 
@@ -54,6 +56,7 @@ def test_no_client_reaches_a_node_that_is_cut_off() -> None:
     assert answered == {"n1", "n3", "n4", "n5"}
 
 
+@pytest.mark.slow
 def test_a_run_with_faults_on_clients_repeats_exactly() -> None:
     first, second = (sunder.run(nemesis="client", time="5s", seed=3) for _ in range(2))
     assert first.history.events == second.history.events

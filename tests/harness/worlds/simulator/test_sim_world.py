@@ -460,6 +460,7 @@ def test_the_world_is_closed_after_an_error() -> None:
     assert gc.isenabled()
 
 
+@pytest.mark.slow
 def test_objects_of_a_run_are_freed_after_a_few_more_runs() -> None:
     async def scene() -> None: ...
 
