@@ -29,13 +29,15 @@ SLOW_TESTS = {
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
     "harness/worlds/hosts": Selection("ssh"),
     "harness/worlds/kubernetes": Selection("kubernetes"),
-    "harness/worlds/simulator": Selection("simulation", "planted_bugs"),
     "harness/worlds/vm": Selection("emulated"),
     "harness/databases": Selection("databases"),
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
     "harness/databases/antithesis": Selection("more-containers", "test_templates"),
     "harness/databases/apis": Selection("databases", "test_api_clients"),
-    **dict.fromkeys(("harness/databases/dynamo", "store"), Selection("simulation", "planted_bugs or store")),
+    **dict.fromkeys(
+        ("harness/worlds/simulator", "harness/databases/dynamo", "store"),
+        Selection("simulation", "planted_bugs or store"),
+    ),
     **dict.fromkeys(("harness/databases/txdb", "store/txdb"), Selection("simulation", "txdb")),
 }
 """Folders, and files without their suffix. The longest one that contains a changed file counts."""

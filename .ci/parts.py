@@ -19,10 +19,8 @@ MARKERS = ("slow", "browser", "docker", "alone", "ssh", "nightly")
 class Suite:
     """A selection of tests, and how pytest runs them."""
 
-    required: str = ""
-    """The markers that a test must have."""
-    optional: str = ""
-    """The other MARKERS that it may have."""
+    markers: str = ""
+    """The MARKERS of these tests: they have all of them, and no others."""
     path: str = "tests"
     options: str = ""
     """Options of pytest. Tests on real nodes wait more than they work, so they get more workers than there are cores."""
@@ -31,8 +29,7 @@ class Suite:
 
     def selects(self, file: str, markers: Collection[str]) -> bool:
         """Whether a test with these markers, in a file relative to the repository, is one of these tests."""
-        required, present = set(self.required.split()), set(markers) & set(MARKERS)
-        return required <= present <= required | set(self.optional.split()) and Path(file).is_relative_to(
+        return set(markers) & set(MARKERS) == set(self.markers.split()) and Path(file).is_relative_to(
             self.path
         )
 
@@ -71,9 +68,7 @@ RUN = (
         Suite("docker", path="tests/fooling", options="-n 4 --dist load"),
         "image",
     ),
-    Part(
-        "containers", "faults and runs in containers", Suite("docker", "ssh", options="-n 3"), "compose image"
-    ),
+    Part("containers", "faults and runs in containers", Suite("docker", options="-n 3"), "compose image"),
     Part(
         "alone",
         "tests that need the Docker engine for themselves",

@@ -141,6 +141,7 @@ def test_crashes_and_alarms_count_but_exits_that_sunder_causes_or_expects_do_not
     assert logs.evidence["never"] == ["A snapshot was sent"]
 
 
+@pytest.mark.nightly
 def test_a_container_crashes_although_the_engine_starts_it_again(tmp_path: Path) -> None:
     def service(*words: str) -> dict[str, Any]:
         return {"image": node_image(), "restart": "always", "entrypoint": ["python3", "-c", SERVER, *words]}

@@ -195,6 +195,7 @@ def test_a_custom_fault_takes_effect_and_ends(client: Path) -> None:
     assert properties(result).evidence["never"] == ["Something impossible happened"]
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Path) -> None:
     schedule = [
@@ -212,6 +213,7 @@ def test_a_custom_fault_on_a_dead_node_ends_when_the_node_runs_again(client: Pat
     assert fault.healed_ns is not None and fault.healed_ns > 4e9, "not before the node runs again"
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_nodes_that_contradict_each_other_break_a_property(client: Path) -> None:
     result = sunder.run(
@@ -242,6 +244,7 @@ def test_the_verdict_says_why_a_custom_fault_failed(client: Path) -> None:
     assert injected.complete.value["before"] == {"n1": "server.py"}, "commands run in the folder of `files`"
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.parametrize(
     ("fault", "why"), [("endless", "`heal` failed on n1: RuntimeError"), ("typo", "`observe` returns ")]

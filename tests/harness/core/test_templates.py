@@ -46,6 +46,7 @@ def build_base() -> str:
     return BASE
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @needs_compose
 def test_the_report_shows_the_assertion_that_finds_a_planted_bug(

@@ -72,6 +72,7 @@ def test_etcd_over_ssh_is_linearizable_too(lent: Hosts) -> None:
     assert [(event.f, evidence(event)) for event in injected if not evidence(event)["verified"]] == []
 
 
+@pytest.mark.nightly
 def test_redis_loses_acknowledged_elements_under_partitions() -> None:
     ended = outcome("redis", "set", faults=PRIMARY_ALONE)
     assert ended.verdict is Valid.INVALID, ended.message

@@ -74,6 +74,7 @@ def test_the_store_without_bugs_is_valid_in_containers(settings: dict[str, Any])
     assert result.verdict is Valid.VALID, result.result.message
 
 
+@pytest.mark.nightly
 @pytest.mark.ssh
 def test_the_store_without_bugs_is_valid_on_hosts(lent: Hosts, tmp_path: Path) -> None:
     said = {"world": "ssh", "hosts": str(lent.written()), "preset": "register", "time": "20s", "seed": 1}

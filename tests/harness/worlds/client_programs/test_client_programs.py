@@ -326,7 +326,10 @@ FAULTS = """
 
 @pytest.mark.docker
 @needs_compose
-@pytest.mark.parametrize("language", ["python", "go_image", "javascript"])
+@pytest.mark.parametrize(
+    "language",
+    ["go_image", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("python", "javascript"))],
+)
 def test_each_example_proves_the_same_stale_read(
     language: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:

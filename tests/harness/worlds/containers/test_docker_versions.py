@@ -30,6 +30,7 @@ def another(folder: Path) -> str:
 SAID = {"world": "docker", "workload": "register", "time": "6s", "rate": 50, "seed": 3}
 
 
+@pytest.mark.nightly
 def test_a_node_of_another_version_works_in_the_cluster(tmp_path: Path) -> None:
     node_image()
     faults = "[{at: 0s, fault: rolling-upgrade, nodes: n4}, {at: 3s, fault: kill, nodes: n4, for: 500ms}]"

@@ -137,6 +137,7 @@ class Changeable(Tiny):
         self.asked.append(("join", node.name))
 
 
+@pytest.mark.nightly
 def test_a_container_leaves_the_cluster_and_joins_it_again() -> None:
     schedule = [
         {"at": "500ms", "fault": "leave", "node": "n2"},
@@ -151,6 +152,7 @@ def test_a_container_leaves_the_cluster_and_joins_it_again() -> None:
     assert Changeable.asked == [("leave", "n2"), ("join", "n2")]
 
 
+@pytest.mark.nightly
 def test_the_files_of_a_database_can_be_damaged(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(world: NodesWorld) -> None:
         for node, text in (("n1", "w1"), ("n2", "w1"), ("n3", "w1")):
@@ -281,12 +283,10 @@ def client_file(folder: Path) -> Path:
     return file
 
 
-def test_a_compose_project_is_tried_and_judged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_compose_project_is_tried_and_judged(at_home: Path) -> None:
     """The verdict must be `invalid`: the nodes don't replicate, so some reads return old values."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("SUNDER_PLUGINS", "")
-    (tmp_path / "compose.yaml").write_text(f"services: {{db: {{image: {IMAGE}, deploy: {{replicas: 2}}}}}}\n")
-    file, project = str(client_file(tmp_path)), ("--compose", "compose.yaml")
+    (at_home / "compose.yaml").write_text(f"services: {{db: {{image: {IMAGE}, deploy: {{replicas: 2}}}}}}\n")
+    file, project = str(client_file(at_home)), ("--compose", "compose.yaml")
     told = printed(["try", file, *project], 1).out
     assert "wrong  register: `read` of a key that was never written returned 0" in told
     words = ["--nemesis", "none", "--time", "2s", "--keys", "1", "--seed", "1"]
@@ -324,6 +324,7 @@ class Versioned(Tiny):
         return f"{IMAGE}:{self.version}"
 
 
+@pytest.mark.nightly
 def test_another_image_continues_with_the_data_of_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
     with docker_engine() as client:
         client.images.get(IMAGE).tag(IMAGE, "next")
@@ -393,6 +394,7 @@ def test_running_containers_are_healed_after_the_harness_was_killed(
     wait_for(lambda: untouched(running))
 
 
+@pytest.mark.nightly
 def test_running_containers_continue_after_a_run(running: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(DATABASES, "tiny", Tiny)
     said = {"system": "tiny", "containers": ",".join(running), "nemesis": "partition,kill,pause", "seed": 1}

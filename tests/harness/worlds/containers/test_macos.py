@@ -97,6 +97,7 @@ def controller_image(monkeypatch: pytest.MonkeyPatch) -> str:
         return outside.build_image(client)
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 @pytest.mark.usefixtures("controller_image")
 @can_hide

@@ -55,6 +55,7 @@ def tag(request: pytest.FixtureRequest) -> Iterator[str]:
             engine.api.remove_image(name)
 
 
+@pytest.mark.nightly
 @pytest.mark.docker
 def test_files_that_nodes_write_as_they_stop_are_collected(tmp_path: Path, tag: str) -> None:
     class Covered(sunder.Database):
