@@ -179,7 +179,9 @@ def _requests(
         if schedule is not None
         else b""
     )
-    (_, until_seconds), *later = list_seeds(make_test(settings, schedule), stop_seconds)
+    # For the same reason, all times are floats: an integer has a shorter encoding.
+    seeds = list_seeds(make_test(settings, schedule), stop_seconds)
+    (_, until_seconds), *later = ((seed, float(until)) for seed, until in seeds)
     first = Request(settings=sent, schedule=content, lean=lean, until_seconds=until_seconds)
     continuations = (Continuation(seed=seed, until_seconds=until) for seed, until in later)
     return [msgspec.msgpack.encode(each) for each in (first, *continuations)]

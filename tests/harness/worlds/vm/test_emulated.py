@@ -147,6 +147,15 @@ def test_all_futures_begin_with_the_same_requests(monkeypatch: pytest.MonkeyPatc
     )
 
 
+def test_the_request_of_a_branch_is_as_long_as_that_of_its_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, the machine reads it in another time, and the histories differ from their first event."""
+    requests = answering(monkeypatch, "none")
+    for settings in (ETCD, branch(ETCD, 2, 1), branch(ETCD, 1.5, 1)):
+        with pytest.raises(UsageError):
+            run_settings(settings)
+    assert len({len(request) for nodes, request in requests if nodes != b"continuation"}) == 1
+
+
 def test_the_settings_of_the_run_decide_what_is_judged() -> None:
     """The machine starts the nodes with only some settings, and gets the others when the nodes run."""
     settings = configuration.resolve(
