@@ -494,6 +494,7 @@ def test_a_seed_repeats_the_history_of_etcd(monkeypatch: pytest.MonkeyPatch, tmp
 
 
 RACY = """
+import hashlib
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 values = {}
@@ -504,7 +505,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         value = values.get(self.path, 0) + int(self.rfile.read(int(self.headers["Content-Length"])))
-        self.log = " ".join(f"{name}={number}" for name, number in [(self.path, value)] * 100)
+        hashlib.sha256(bytes(8000))  # computes without Python's global lock, so other threads can overtake this one
         values[self.path] = value  # the bug: another thread may have added something
         self.answer(b"")
 
