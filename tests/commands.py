@@ -47,8 +47,12 @@ def refused(words: Sequence[str]) -> str:
 
 
 def environment(**variables: str) -> dict[str, str]:
-    """The environment for a process that can import sunder. It contains no settings of sunder, except these variables."""
-    bare = {name: value for name, value in os.environ.items() if not name.startswith("SUNDER_")}
+    """The environment for a process that can import sunder. It contains no settings of sunder or pytest, except these variables."""
+    bare = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("SUNDER_", "PYTEST_ADDOPTS"))
+    }
     return {**bare, "PYTHONPATH": str(ROOT), **variables}
 
 

@@ -24,7 +24,8 @@ def note(text):
         print(text, file=notes)
 
 def hang():
-    pathlib.Path("hangs").write_text(str(os.getpid()))
+    pathlib.Path("pid").write_text(str(os.getpid()))
+    os.replace("pid", "hangs")
     while not os.path.exists("mended"):
         time.sleep(0.05)
 """
@@ -219,6 +220,8 @@ def test_run_names_the_slow_tests_for_which_it_had_no_time(repository: Repositor
     assert "* changes: emulated: its time ran out\n" in left_out
     assert "* changes: ssh: " in left_out
     assert "* changes: databases (etcd): no time was left; run `.ci/night databases`\n" in left_out
-    if "long" in repository.ran():  # on a busy machine, the time may run out before the test begins
+    # On a busy machine, the time may run out before a test begins.
+    if "long" in repository.ran():
         assert "* `tests/harness/worlds/vm/test_a.py::test_long`\n" in left_out
-        assert not Path("/proc", (repository.top / "hangs").read_text()).exists()
+    if (repository.top / "hangs").exists():
+        wait_for(lambda: not Path("/proc", (repository.top / "hangs").read_text()).exists(), 60)
