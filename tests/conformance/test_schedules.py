@@ -32,7 +32,6 @@ def evidence(op: Operation) -> dict[str, Any]:
     return op.complete.value
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("world", WORLDS)
 def test_all_faults_of_the_documented_schedule_have_an_effect(world: str, tmp_path: Path) -> None:
     found = re.search(r"```yaml\n(- at: .*?)```", (DOCS / "faults.md").read_text(), re.DOTALL)
