@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import oracles
 import pytest
@@ -174,12 +175,13 @@ def agree(checker: Checker, history: History, expected: Expected) -> Verdict:
 
 
 class FaultsWithoutHeals:
-    """Judges only the effects of faults. test_fault_proofs.py has the scenes for heals."""
+    """Judges only the effects of faults. test_fault_proofs.py has the scenes for heals, and for faults that end without one."""
 
     name = "faults"
 
     def check(self, history: History) -> Verdict:
-        found = CHECKERS[self.name]().check(history)
+        with patch("sunder.checkers.health.faults._early_ends", lambda *_: iter(())):
+            found = CHECKERS[self.name]().check(history)
         effects = [each for each in found.proofs if each.obligation.startswith("fault:")]
         return conclude(history, self, undecided="" if effects else found.reason, proofs=effects)
 
