@@ -260,7 +260,7 @@ def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -
             if (id not in begun or begun[id] > op.end) and id not in known:
                 known.add(id)
                 put = graph.puts.get(id)
-                kind = "phantom" if put is None or put.index > op.end else "failed-but-visible"
+                kind = "failed-but-visible" if put is not None and put.type == "fail" else "phantom"
                 found.add(kind, [o.index for o in (op, put) if o], impossible_value, op, graph.key, id, put)
 
 

@@ -155,15 +155,13 @@ def lost_writes(history: History) -> Expected:
         sightings = _replies(history, key) + [
             (o, o.value.get(key, [])) for s in ("quiet", "read") for o in _replicas(history, s).values()
         ]
-        # An id can be impossible for several reasons. The first answer that contains it decides which anomaly is
-        # reported.
         odd: dict[Any, str] = {}
         for o, ids in sightings:
             for id in ids:
-                if id not in puts or puts[id].index > o.end:
-                    odd.setdefault(id, "phantom")
-                elif puts[id].type == "fail":
-                    odd.setdefault(id, "failed-but-visible")
+                if id in puts and puts[id].type == "fail":
+                    odd[id] = "failed-but-visible"
+                elif id not in puts or puts[id].index > o.end:
+                    odd[id] = "phantom"
         found |= {(kind, key, id) for id, kind in odd.items()}
         nodes = _homes(history).get(key) or []
         final_end = max((o.end for o, _ in _finals(history, key)), default=-1)
@@ -590,10 +588,10 @@ def _known_since(add: Operation, showing: list[Operation]) -> int:
 def _odd(reads: list[Operation], adds: dict[Any, Operation], key: Any) -> Found:
     found: Found = {("duplicate", key, v) for o in reads for v in o.value if o.value.count(v) > 1}
     for v in {v for o in reads for v in o.value}:
-        if v not in adds or any(v in o.value and adds[v].index > o.end for o in reads):
-            found.add(("phantom", key, v))
-        elif adds[v].type == "fail":
+        if v in adds and adds[v].type == "fail":
             found.add(("failed-but-visible", key, v))
+        elif v not in adds or any(v in o.value and adds[v].index > o.end for o in reads):
+            found.add(("phantom", key, v))
     return found
 
 
