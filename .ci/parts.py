@@ -89,7 +89,7 @@ NIGHT = (
         "fresh-examples",
         "the property tests with new examples, and ten times as many",
         (
-            "SUNDER_EXAMPLES=fresh pytest -q --dist load -m '' $(grep -rl '^from examples import' tests --include='test_*.py')",
+            "CI_EXAMPLES=fresh pytest -q --dist load -m '' $(grep -rl '^from examples import' tests --include='test_*.py')",
         ),
         minutes_max=60,
     ),

@@ -2,7 +2,7 @@
 
 import os
 
-FRESH = os.environ.get("SUNDER_EXAMPLES") == "fresh"
+FRESH = os.environ.get("CI_EXAMPLES") == "fresh"
 """Whether each run draws new examples. `.ci/night fresh-examples` does so, and draws more of them. All other runs use the same examples
 every time."""
 
