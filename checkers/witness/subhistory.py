@@ -291,14 +291,18 @@ class Cut:
         """Adds the writes that may explain the results of the operations in `here`.
 
         If such a write is a needed part of the witness that was left out of `here`, it is added as if it had no answer.
+        A compare-and-set of the witness keeps its condition, which may prove that it came before a concurrent write.
         """
-        kept = {op.index for op in here}
-        others = {
-            w.index: _drop_answer(w) if w.index in self._needed else _without_condition(w)
-            for op in here
-            for w in self._writers(op)
-            if w.index not in kept and w.possible and w.index < op.end
-        }
+        kept, others, readers = {op.index for op in here}, dict[int, Operation](), [*here]
+        for op in readers:
+            for w in self._writers(op):
+                if w.index in kept or w.index in others or not w.possible or w.index >= op.end:
+                    continue
+                if w.index not in self._all:
+                    others[w.index] = _without_condition(w)
+                    continue
+                others[w.index] = _drop_answer(w) if w.index in self._needed else w
+                readers.append(w)
         return here + _few([*others.values()], "other writes may explain its reads")
 
     def _writers(self, read: Operation) -> list[Operation]:

@@ -81,6 +81,25 @@ def test_operations_in_the_sentence_stay_in_the_witness() -> None:
     assert (anomaly.witness, anomaly.context) == ((4, 6), ())
 
 
+@pytest.mark.parametrize("answer", ["ok", "info"])
+def test_a_condition_can_prove_that_a_value_was_overwritten(answer: str) -> None:
+    """The cas needs an empty register, so it came before the put, although both ran at the same time."""
+    history = parse(
+        f"""
+        0 invoke cas [null,1] key=x
+        1 invoke put 2 key=x
+        1 ok     put 2 key=x
+        1 invoke get key=x
+        0 {answer} cas [null,1] key=x
+        1 ok     get [1] key=x
+        """,
+        Header(guarantees={"linearizability": True}),
+    )
+    [verdict] = check_all(history, ["linearizability"])
+    [anomaly] = verdict.anomalies
+    assert (anomaly.witness, anomaly.unproven) == ((0, 1, 3), "")
+
+
 def holds(history: History, name: str) -> None:
     checker = CHECKERS[name]()
     verdict = registry.run_checker(checker.name, history)
