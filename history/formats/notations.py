@@ -74,8 +74,11 @@ def usual(events: Events, dropped: set[str]) -> Events:
         _name_locks(events, clients)
         for row in clients:
             if (fence := events.more.get(row, {}).get("token")) is not None:
-                value = events.value[row]
-                events.value[row] = [cast("list[Any]", value)[0], fence] if isinstance(value, list) else fence
+                match events.value[row]:
+                    case [name, *_]:
+                        events.value[row] = [name, fence]
+                    case _:
+                        events.value[row] = fence
     if any(
         events.f[row] == "read" and is_pair(value := events.value[row]) and value[1] == [None, None]
         for row in clients
