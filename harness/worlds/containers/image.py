@@ -271,7 +271,8 @@ def _common_steps() -> list[str]:
     return [
         f"RUN command -v iptables-restore >/dev/null || {{ {_installing(BASE_PACKAGES[1:])}; }}",
         "ADD content.tar.gz /",
-        f"RUN mkdir -p {CODE} {DIRECTORY} {FOLDER}",
+        # A release keeps its local path. It may be below /root, and its program may run as another user.
+        f"RUN mkdir -p {CODE} {DIRECTORY} {FOLDER} && chmod a+x /root",
         f"RUN python3 -m compileall -q {SITE}",
         *SETTINGS,
     ]
