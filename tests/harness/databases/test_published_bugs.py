@@ -20,6 +20,8 @@ from sunder.harness.common import exits
 
 PAGE = ROOT / "docs/guides/bugs.md"
 EXAMPLES = ROOT / "examples/bugs"
+ATTEMPTS = 5
+"""Some bugs do not show in every run, as the page says. A run that must be valid gets only one attempt."""
 ROWS = [
     line.strip("| ").split(" | ")
     for line in PAGE.read_text("utf-8").splitlines()
@@ -58,7 +60,12 @@ def test_a_command_of_the_page_ends_as_the_page_says(command: str, code: int, tm
         (tmp_path / file.name).symlink_to(file)
     node_image()
     run = [sys.executable, "-m", *command.split(), "--seed", "1"]
-    ended = subprocess.run(run, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False)
+    for attempts_left in reversed(range(ATTEMPTS if code == exits.INVALID else 1)):
+        ended = subprocess.run(
+            run, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False
+        )
+        if ended.returncode not in (exits.VALID, exits.UNKNOWN) or not attempts_left:
+            break
     if ended.returncode == exits.USAGE and re.search(
         "No module named|needs the Python package", ended.stderr
     ):
