@@ -1,7 +1,7 @@
 """Records which simulated nodes could reach each other, to find out whether a request had a reason to fail."""
 
 from collections.abc import Callable, Mapping
-from itertools import permutations
+from itertools import product
 
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Machine
@@ -16,14 +16,15 @@ class Reachability:
         self._links = network.links
         self._now_ns = now_ns
         self._apart: set[tuple[str, str]] = set()
-        """The pairs of nodes that could not reach each other after the last change."""
+        """The pairs of nodes that could not reach each other after the last change. A node with a slow disk is apart
+        from itself."""
         self._apart_until_ns: dict[tuple[str, str], int] = {}
         """For each pair of nodes, the last time at which they could not reach each other."""
 
     def note_change(self) -> None:
         """Must be called after each change of the nodes or their links."""
         self._apart_until_ns |= dict.fromkeys(self._apart, self._now_ns())
-        self._apart = {(a, b) for a, b in permutations(self._machines, 2) if not self._are_connected(a, b)}
+        self._apart = {(a, b) for a, b in product(self._machines, repeat=2) if not self._are_connected(a, b)}
 
     def find_reachable(self, name: str, duration_ns: int) -> list[str]:
         """Returns the nodes that `name` could always reach during the last `duration_ns`, including itself."""

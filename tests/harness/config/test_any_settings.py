@@ -90,3 +90,25 @@ def test_the_store_is_valid_with_new_random_settings() -> None:
     while monotonic() < end:
         told = accused(secrets.randbits(48))
         assert not told, told
+
+
+def test_a_slow_disk_that_was_just_mended_explains_failures_of_its_own_node() -> None:
+    """With one replica, a request needs no other node. The night found this false alarm."""
+    said = {
+        "workload": "sessions",
+        "nemesis": "slow-disk",
+        "time": "6s",
+        "nemesis_interval": "700ms",
+        "keys": 100,
+    }
+    options = {
+        "n": 1,
+        "r": 1,
+        "w": 1,
+        "pr": 1,
+        "read_repair": "off",
+        "reap_after": "1s",
+        "reconcile.DIRECT_MAX": 0,
+    }
+    outcome = run_settings(resolve({**said, "rate": 200, "seed": 1755154148, "options": options}))
+    assert outcome.verdict is not Valid.INVALID, outcome.message
