@@ -28,7 +28,7 @@ CAMPAIGN = """
 name: many
 workloads: [cart, set]
 nemeses: [partition]
-defaults: {time: 0.1s, nemesis_interval: 20ms, nodes: 3, keys: 1, rate: 50, concurrency: 2, anti_entropy: false}
+defaults: {time: 0.1s, nemesis_interval: 20ms, nodes: 3, keys: 1, rate: 50, concurrency: 2, options: {anti_entropy: false}}
 seeds: %d
 """
 ROWS = 20
