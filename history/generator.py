@@ -23,6 +23,8 @@ NEVER = sys.maxsize
 MS = 1_000_000
 SECOND = 1_000_000_000
 
+POLL_NS = 20 * MS
+
 SKIPPED_MAX = 100_000
 """The maximum number of operations to skip in search of one with a certain name."""
 
@@ -243,21 +245,19 @@ def as_long_as(lead: Generator, gen: Generator) -> Generator:
     return _AsLongAs(lead, gen)
 
 
-class _WithoutFaults(msgspec.Struct, frozen=True):
-    gen: Generator
+class _Until(msgspec.Struct, frozen=True):
+    is_over: Callable[[Context], bool]
+    end_ns: int
 
     def op(self, ctx: Context) -> Step | None:
-        gen = self.gen
-        while (step := gen.op(ctx)) is not None:
-            ask, gen = step
-            if isinstance(ask, Pending) or ask.thread != NEMESIS_THREAD:
-                return ask, _WithoutFaults(gen)
-        return None
+        if ctx.time >= self.end_ns or self.is_over(ctx):
+            return None
+        return Pending(min(ctx.time + POLL_NS, self.end_ns)), self
 
 
-def without_faults(gen: Generator) -> Generator:
-    """Runs only the client operations of a generator."""
-    return _WithoutFaults(gen)
+def wait_until(is_over: Callable[[Context], bool], end_ns: int = NEVER) -> Generator:
+    """Does nothing until `is_over` returns True, or until the time `end_ns`. Asks after each event, and regularly."""
+    return _Until(is_over, end_ns)
 
 
 Choose = Callable[[Context, int], str | Ask | Pending]

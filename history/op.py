@@ -25,6 +25,21 @@ READER = "reader"
 """The process that makes the final reads. If the final reads go through every node, `reader-n1` reads through n1. On
 real nodes, several reads run at the same time, so there are further readers with names such as `reader-n1/2`."""
 
+AUDITOR = "auditor-"
+"""The first word in the names of the processes that read keys before the run ends, such as those of a round."""
+
+AUDITED = "audited"
+"""The observation that follows the reads of retired keys. Its value is their generation, which can now be judged."""
+
+SETTLE = "settle"
+"""The nemesis's operation that ends a round. It lasts until the cluster has recovered and was examined."""
+
+ENDED_EARLY = "ended-early"
+"""The name of an event that says why a run had fewer rounds than planned."""
+
+SAME_KEYS = "same-keys"
+"""The name of an observation that says why no key has retired, although the run needed that."""
+
 BACKUP = "backup"
 """The family of the fault that takes a backup. Healing this fault restores the backup (checkers/health/restore.py)."""
 
@@ -59,6 +74,10 @@ HOLD = "hold_ns"
 Type = Literal["invoke", "ok", "fail", "info"]
 """`ok`: the operation took effect. `fail`: it did not take effect, and never will. `info`: the outcome is unknown,
 and the operation may still take effect at any time."""
+
+
+def is_auditor(process: Process) -> bool:
+    return isinstance(process, str) and process.startswith(AUDITOR)
 
 
 class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -142,7 +161,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     checkers: tuple[str, ...] = ()
     """The checkers that the user has named. If there are any, no other checker measures anything."""
     windows: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if each stretch of the run has its own keys, and is judged alone (workloads/windows.py)."""
+    """True if each generation of keys is judged alone (workloads/keys.py)."""
 
     @property
     def serving(self) -> tuple[str, ...]:

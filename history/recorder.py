@@ -31,10 +31,12 @@ class Recorder:
         self._open: dict[Process, list[Op]] = {}
         self.counts = {"ok": 0, "fail": 0, "info": 0}
         """The number of client operations that ended with each result. An operation with several requests counts once."""
-        self.writes = 0
-        """The number of successful client operations that were invoked with a value."""
         self.served = Counter[str]()
         """The number of successful client operations of each name."""
+        self.writes = 0
+        """The number of successful client operations that were invoked with a value."""
+        self.served_ns = 0
+        """When such an operation last succeeded. Until one has, any operation counts."""
         self.answered = ""
         """The node that answered a client most recently."""
         self.phase = ""
@@ -75,8 +77,9 @@ class Recorder:
                 inner = stack.pop()
                 self._record(inner.complete_as("info", error=f"still running when {op.f} ended"))
         assert stack[-1].f == op.f, f"process {process} completes {op.f!r} while {stack[-1].f!r} is open"
-        self._close(op, stack)
-        return self._record(op)
+        recorded = self._record(op)
+        self._close(recorded, stack)
+        return recorded
 
     def _close(self, op: Op, stack: list[Op]) -> None:
         """Removes the invocation of this completion from the open operations of its process, and counts the result."""
@@ -89,6 +92,8 @@ class Recorder:
             self.served[op.f] += op.type == "ok"
             if op.type == "ok":
                 self.writes += asked.value is not None
+                if asked.value is not None or not self.writes:
+                    self.served_ns = op.time
                 self.answered = op.node or self.answered
 
     @contextmanager

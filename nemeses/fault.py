@@ -4,6 +4,7 @@ from typing import get_args
 
 import msgspec
 
+from sunder.history.op import SETTLE
 from sunder.nemeses import client, clock, disk, membership, network, partition, point, process
 from sunder.nemeses.base import Base, Family
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ReconnectClients, ResumeClients
@@ -34,6 +35,18 @@ class Quiesce(Base, frozen=True, tag="quiesce"):
     """
 
     family = ""
+
+
+class Settle(Base, frozen=True, tag=SETTLE, omit_defaults=True):
+    """Ends a round: heals what is broken, waits until the cluster has recovered, and examines it. Clients rest meanwhile.
+
+    The runner itself carries out this step, not a world.
+    """
+
+    family = ""
+
+    quiet: bool = False
+    """Whether clients send nothing during the faults of this round. Some bugs need a last write that nothing follows."""
 
 
 Disruption = (
@@ -89,7 +102,7 @@ ended by HealPartition.
 ResetConnections is an exception: it breaks connections only once, and does not end earlier faults.
 """
 
-Action = Disruption | Heal | Snapshot | Quiesce
+Action = Disruption | Heal | Snapshot | Quiesce | Settle
 """Anything that the nemesis can do."""
 
 

@@ -3,8 +3,6 @@
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 
-import msgspec
-
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
@@ -57,9 +55,7 @@ def add_maintenance(
     for event in planned:
         if isinstance(event.fault, (*STOPPING, AtPoint)) and draw("aimed", event.order) % 2:
             events.append(_aim(event, operations, earlier_ns, draw))
-            events.append(msgspec.structs.replace(event, watches=False))
-        else:
-            events.append(event)
+        events.append(event)
         earlier_ns = event.time + 1
     return sorted(events, key=lambda each: (each.time, each.order))
 
@@ -104,5 +100,4 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
         make_operation(name, node, awaited=awaited, repeated=repeated),
         event.order + SERIES_MAX // 2,  # it belongs to the same strike
-        watches=event.watches,
     )

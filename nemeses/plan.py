@@ -1,4 +1,4 @@
-"""Plans the faults of a run: bursts of faults from the chosen families, each healed after a while.
+"""Plans the rounds of a run: bursts of faults from the chosen families, each healed after a while.
 
 The whole plan is made before the run starts, and depends only on the seed. `sunder run --dry-run` prints it.
 """
@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from sunder.history.generator import NEVER
 from sunder.history.op import BACKUP
 from sunder.nemeses import client, disk, membership, partition, series
 from sunder.nemeses.custom import Custom
@@ -26,6 +27,7 @@ from sunder.nemeses.fault import (
     Replace,
     Restart,
     Rollback,
+    Settle,
     SettleRing,
     Stop,
     undo,
@@ -118,7 +120,7 @@ def scheme(
     draw: Draw,
     *,
     varied: bool = False,
-    watchful: bool = False,
+    in_rounds: bool = False,
 ) -> list[TimedFault]:
     """Plans the faults of a run: a burst about every `interval_ns`.
 
@@ -128,23 +130,59 @@ def scheme(
     again only after its last fault was healed. At any time, at most one family affects processes and disks.
     Membership changes are not undone. `varied` adds crash loops, and partitions around the home replicas of a key.
 
-    A `watchful` plan begins each burst as soon as the previous one is healed (nemeses/watchful.py). Its crashes are
-    often short, and often come in stages.
+    If the plan is `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
+    Crashes are then often short, and often come in stages. It lasts longer than its parts if a family would
+    otherwise never strike.
     """
-    strikes = _Strikes(weights, scope, draw, varied=varied, watchful=watchful)
+    strikes = _Strikes(weights, scope, draw, varied=varied, in_rounds=in_rounds)
     planned: list[TimedFault] = []
+    late_ns = 0
     for part, (begin_ns, end_ns) in enumerate(windows):
-        planned += strikes.in_part(part, begin_ns, end_ns, interval_ns)
-        if part + 1 < len(windows):
-            planned.append(TimedFault(end_ns, Quiesce(), SERIES_MAX * (strikes.number + 1) - 1))
-    return sorted(planned, key=lambda e: (e.time, e.order))
+        is_last = part + 1 == len(windows)
+        if in_rounds:
+            planned += strikes.plan_rounds(part, begin_ns + late_ns, end_ns, interval_ns, is_last=is_last)
+        else:
+            planned += strikes.plan_bursts(part, begin_ns, end_ns, interval_ns)
+        late_ns = max([0, *(each.time + 1 - end_ns for each in planned)])
+        if not is_last:
+            planned.append(TimedFault(end_ns + late_ns, Quiesce(), SERIES_MAX * (strikes.number + 1) - 1))
+    planned.sort(key=lambda e: (e.time, e.order))
+    return _cut_last_round(planned, windows[-1][1]) if in_rounds else planned
+
+
+def _cut_last_round(planned: list[TimedFault], end_ns: int) -> list[TimedFault]:
+    """Lets the last round settle at this time, unless a family would then never strike."""
+    kept = [e for e in planned if e.time < end_ns - 1]
+    before, after = (
+        {e.fault.family for e in own if isinstance(e.fault, Disruption)} for own in (planned, kept)
+    )
+    if before != after or not kept:
+        return planned
+    return (
+        kept
+        if isinstance(kept[-1].fault, Settle)
+        else [*kept, TimedFault(end_ns - 1, Settle(), planned[-1].order)]
+    )
+
+
+def divide_into_rounds(planned: list[TimedFault], count: int, time_ns: int) -> list[TimedFault]:
+    """Makes this many rounds of equal length from a plan that is one round."""
+    ends = (TimedFault(time_ns * number // count, Settle(), number - count) for number in range(1, count))
+    return sorted([*planned, *ends], key=lambda e: (e.time, e.order))
 
 
 CRASHES: dict[str, series.Crash] = {"kill": Kill, "power": PowerLoss, "stop": Stop}
 """The families that end processes, each with its fault."""
 
-REST_NS = 250_000_000
-"""The planned time between two bursts of a watchful plan. Maintenance that a burst is aimed at begins in this time."""
+SERVED_SHARE, REST_SHARE = 0.1, 0.05
+"""The time for which clients work before the first burst of a round, and the time before each burst, as shares of the
+interval. Maintenance that a burst is aimed at begins in the latter."""
+
+UNSETTLED_EVERY, LONG_EVERY, QUIET_EVERY = 3, 8, 8
+"""One burst in so many is followed by another, which hits the recovery. One is long, so that leases and hints expire. One
+round in so many is quiet."""
+
+LONG_FACTOR = 3
 
 SMALL = 5
 """A cluster with fewer nodes than this can lose only one of them."""
@@ -157,41 +195,67 @@ class _Strikes:
     """
 
     def __init__(
-        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool, watchful: bool
+        self, weights: Mapping[str, int], scope: Scope, draw: Draw, *, varied: bool, in_rounds: bool
     ) -> None:
         self._weights = dict(weights)
         self._scope = scope
         self._draw = draw
-        self._varied = varied or watchful
-        self._watchful = watchful
+        self._varied = varied or in_rounds
+        self._in_rounds = in_rounds
         self._struck = dict.fromkeys(weights, 0)
         self._burst = 0
         self.number = 0
 
-    def in_part(self, part: int, begin_ns: int, end_ns: int, interval_ns: int) -> list[TimedFault]:
-        """Plans the bursts in one part of the run."""
+    def plan_bursts(self, part: int, begin_ns: int, end_ns: int, interval_ns: int) -> list[TimedFault]:
+        """Plans bursts at regular times in one part of the run. They may overlap, and the part's end cuts them off."""
+        self._begin_part(part, begin_ns, end_ns)
+        at_ns = begin_ns + interval_ns // 2
+        while at_ns < end_ns:
+            at_ns += self._burst_at(at_ns, interval_ns)
+        return [e for e in self._events if e.time < end_ns]
+
+    def plan_rounds(
+        self, part: int, begin_ns: int, end_ns: int, interval_ns: int, *, is_last: bool
+    ) -> list[TimedFault]:
+        """Plans whole rounds in one part of the run. The last part goes on until each family has struck."""
+        self._begin_part(part, begin_ns, NEVER)
+        draw, rest_ns = self._draw, 1 + int(interval_ns * REST_SHARE)
+        opening_ns = rest_ns + int(interval_ns * SERVED_SHARE)
+        at_ns, is_tested = begin_ns + opening_ns, False
+        goes_on = at_ns < end_ns or (is_last and self._is_family_owed())
+        while goes_on:
+            burst, known = self._burst + 1, len(self._events)
+            is_long = draw("long", burst) % LONG_EVERY == 0 and at_ns + 3 * LONG_FACTOR * interval_ns < end_ns
+            self._burst_at(at_ns, interval_ns * (LONG_FACTOR if is_long else 1))
+            # A fault that needs no heal gets some time to show its effects.
+            last = max(self._events[known:], key=lambda e: (e.time, e.order), default=None)
+            ended_ns = last.time + interval_ns // 2 * isinstance(last.fault, Disruption) if last else at_ns
+            at_ns = max([ended_ns, *self._free_ns.values()]) + rest_ns
+            goes_on = at_ns + opening_ns < end_ns or (is_last and self._is_family_owed())
+            if draw("settles", burst) % UNSETTLED_EVERY or not goes_on:
+                quiet = is_tested and goes_on and draw("quiet", burst) % QUIET_EVERY == 0
+                self.number += 1
+                self._events.append(TimedFault(ended_ns, Settle(quiet), SERIES_MAX * self.number))
+                at_ns, is_tested = max(at_ns, ended_ns + opening_ns), not self._is_family_owed()
+        return self._events
+
+    def _begin_part(self, part: int, begin_ns: int, end_ns: int) -> None:
         self._events: list[TimedFault] = []
         self._part, self._begin_ns, self._end_ns = part, begin_ns, end_ns
         self._free_ns: dict[str, int] = {}
         """For each lock (see `_locks`), the time from which it is free again."""
-        at_ns = begin_ns + (REST_NS if self._watchful else interval_ns // 2)
-        while at_ns < end_ns:
-            known = len(self._events)
-            gap_ns = self._burst_at(at_ns, interval_ns)
-            at_ns = self._close_burst(known, at_ns) if self._watchful else at_ns + gap_ns
-        return [e for e in self._events if e.time < end_ns]
 
-    def _close_burst(self, first: int, at_ns: int) -> int:
-        """Makes the burst whose events begin at this position wait for service. Returns the time of the next burst."""
-        burst = sorted(self._events[first:], key=lambda e: (e.time, e.order))
-        if opening := next((e for e in burst if e.time >= at_ns), None):
-            self._events[self._events.index(opening, first)] = msgspec.structs.replace(opening, watches=True)
-        return max([at_ns, *(e.time for e in burst), *self._free_ns.values()]) + REST_NS
+    def _list_families(self) -> list[str]:
+        """Returns the families that have nodes to hit."""
+        return [f for f in self._weights if f == "membership" or self._scope.of(f, self._part)]
+
+    def _is_family_owed(self) -> bool:
+        return not all(self._struck[f] for f in self._list_families())
 
     def _burst_at(self, at_ns: int, interval_ns: int) -> int:
         """Plans one burst. Returns the time until the next one."""
         draw = self._draw
-        families = [f for f in self._weights if f == "membership" or self._scope.of(f, self._part)]
+        families = self._list_families()
         self._burst += 1
         burst = self._burst
         # Families that have not struck yet come first. Then come the families that have struck least in relation to
@@ -215,7 +279,7 @@ class _Strikes:
         number = self.number
         self._struck[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self._watchful and name in (*CRASHES, "point"):
+        if self._in_rounds and name in (*CRASHES, "point"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._faults(name, hold_ns, interval_ns)
         if not faults:
@@ -256,7 +320,7 @@ class _Strikes:
             )
             return [TimedFault(0, change)] if change is not None else []
         nodes = scope.of(name, self._part)
-        in_stages = self._watchful and scope.staggers and name in CRASHES
+        in_stages = self._in_rounds and scope.staggers and name in CRASHES
         if in_stages and len(nodes) >= series.STAGES_NODES_MIN and draw("stages", number) % 4 == 0:
             lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
             first = Pause if "pause" in self._weights and draw("stages-pause", number) % 2 else CRASHES[name]
@@ -333,8 +397,8 @@ def continue_plan(
 
 
 def _strike(event: TimedFault) -> int:
-    """Returns the number of the strike that a fault belongs to. Each Quiesce has its own number."""
-    return -event.time if isinstance(event.fault, Quiesce) else event.order // SERIES_MAX
+    """Returns the number of the strike that a fault belongs to. Each Quiesce and Settle has its own number."""
+    return -event.time if isinstance(event.fault, Quiesce | Settle) else event.order // SERIES_MAX
 
 
 def _lock(family: str) -> str:

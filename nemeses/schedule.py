@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -24,7 +24,7 @@ from sunder.history.generator import (
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS, TEST_COMMAND
-from sunder.nemeses.fault import Action, Disruption, Heal, Restart, tag_of, takes_nodes, undo
+from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.point import WAIT_NS_MAX, AtPoint
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
@@ -75,8 +75,6 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """The target of the fault in the original run, such as `leader`. See `aimed_at_leader`."""
     left_starting: bool = False
     """Whether restarted nodes were still starting after this fault. A replay does not wait for them either."""
-    watches: bool = False
-    """Whether this fault and all later ones wait until clients are served. Only plans have this mark (nemeses/watchful.py)."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -197,6 +195,12 @@ def select_scheduled_operations(history: History) -> Iterator[Operation]:
         planned &= o.f != TEST_COMMAND  # a replay chooses these from the seed again
         if o.index < healed and o.parent is None and (planned or o.process == NEMESIS):
             yield o
+
+
+def split_round(planned: Sequence[TimedFault]) -> tuple[Sequence[TimedFault], TimedFault | None]:
+    """Returns the faults and heals of the first round, and the step that ends it. A last round needs no such step."""
+    end = next((at for at, each in enumerate(planned) if isinstance(each.fault, Settle)), None)
+    return planned[:end], None if end is None else planned[end]
 
 
 def aimed_at_leader(schedule: Schedule) -> Schedule:
@@ -369,9 +373,9 @@ class _Script(msgspec.Struct, frozen=True):
 
 
 def follow_schedule(
-    schedule: Schedule, *, unhurried: bool = False, lateness_max_ns: int = NEVER
+    schedule: Schedule, *, lag_ns: int = 0, unhurried: bool = False, lateness_max_ns: int = NEVER
 ) -> Generator:
-    """Runs each operation of a schedule at its time, on its thread.
+    """Runs each operation of a schedule `lag_ns` after its time, on its thread.
 
     If the thread is still busy, the operation starts late. Normally, this delays only the later operations of the
     same thread. But if the schedule has events that must wait for other events (`after`), a late event delays all
@@ -400,6 +404,7 @@ def follow_schedule(
         any(event.after for event in schedule.events),
         unhurried,
         lateness_max_ns,
+        lag_ns,
     )
 
 

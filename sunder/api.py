@@ -35,7 +35,7 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
     from sunder.harness.config import configuration, plugins
     from sunder.harness.config.build import build_test, label
     from sunder.harness.config.objects import make_settings
-    from sunder.harness.core import runner
+    from sunder.harness.core import execution
 
     if test is None:
         test = build_test(_without_planted_bug(configuration.resolve(_by_name(options)), "run --mutant {}"))
@@ -48,13 +48,13 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
         configuration.check_test(test)
         test = label(test)
     if runs is None and not again:
-        return runner.run(test)
+        return execution.run(test)
     from sunder.harness.reproduce.determinism import confirm_failure
     from sunder.harness.results.recording import Recording
     from sunder.harness.results.running import run_in_folder
 
     if runs is None:
-        return confirm_failure(test, runner.run(test))
+        return confirm_failure(test, execution.run(test))
     recording = Recording.begin(msgspec.structs.replace(make_settings(test), runs=str(runs)))
     result = run_in_folder(test, recording, confirm=confirm_failure if again else None)
     recording.note_problems()

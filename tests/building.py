@@ -13,6 +13,8 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import guarantees
 from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.rounds.load import Load
+from sunder.harness.core.session import Session
 from sunder.harness.core.validation import find_problems
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.programs import Programs
@@ -78,3 +80,11 @@ def declared_by(settings: Settings) -> dict[str, Any]:
     """Returns the guarantees of a run with these settings."""
     test = build_test(settings)
     return guarantees.collect(test.database, test.workload)
+
+
+async def run_load(session: Session) -> None:
+    """Lets the clients and the nemesis of a session work for one round."""
+    load = Load(session)
+    await load.start(lambda faults: faults)
+    await load.run_round()
+    await load.finish()

@@ -18,9 +18,8 @@ from typing import Any
 from sunder.checkers import registry
 from sunder.harness.judging.windows import judge_windows
 from sunder.history.journal import Journal, read_journal
-from sunder.history.op import Header, Op, Process
+from sunder.history.op import AUDITED, AUDITOR, Header, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.windows import AUDITED, AUDITOR
 
 KINDS: tuple[tuple[str, dict[str, Any]], ...] = (
     ("register", {"linearizability": True}),

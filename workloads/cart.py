@@ -12,10 +12,6 @@ from sunder.workloads.pass_through import workload
 from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
 from sunder.workloads.workload import Options
 
-OPERATIONS_PER_CART = 80
-LIFETIME_MIN = 400
-"""If carts retire, each gets about OPERATIONS_PER_CART operations, and all together at least LIFETIME_MIN."""
-
 
 class Cart(body.Body, frozen=True):
     """The added and removed tags. Each item is added only once, so the item's number serves as its tag."""
@@ -37,19 +33,6 @@ def merge(read: Read) -> Cart:
 
 def carts(options: Options) -> list[str]:
     return [f"cart{i}" for i in range(max(1, options.keys // 2))]
-
-
-def _generation(i: int, options: Options) -> tuple[str, int]:
-    """Returns the suffix of the carts that an operation uses, and the number of the first operation on these carts.
-
-    A cart keeps every tag, so each operation costs more than the one before. Therefore clients of a long run move on to
-    new carts.
-
-    >>> [_generation(i, Options(retires_keys=True)) for i in (399, 400, 850)]
-    [('', 0), ('-1', 400), ('-2', 800)]
-    """
-    earlier, age = divmod(i, max(LIFETIME_MIN, OPERATIONS_PER_CART * (options.keys // 2)))
-    return (f"-{earlier}", i - age) if earlier and options.retires_keys else ("", 0)
 
 
 class _Invoker(StoreInvoker):
@@ -76,26 +59,26 @@ class _Invoker(StoreInvoker):
     checkers=("cart", "lost_writes", "siblings", "convergence", "availability", "logs"),
     values={"add": int, "remove": int, "read": None},
     final_f="read",
-    window_operations_max=2_000,
+    generation_operations_max=400,
     named=carts,
     invoker_type=_Invoker,
-    retires_keys=True,
+    values_grow=True,  # a cart keeps every tag
 )
 def cart(ctx: Context, i: int, options: Options) -> Ask:
     """Shopping carts. Clients add and remove items, and merge siblings like an OR-Set.
 
     Five operations in ten add an item, three remove one, and two read the cart. A remove chooses a recently added item.
     """
-    count, (suffix, first) = len(carts(options)), _generation(i, options)
+    count = len(carts(options))
     choice = ctx.draw("f", i) % 10
     cart = ctx.draw("cart", i) % count
-    key = f"cart{cart}{suffix}"
+    key = f"cart{cart}"
     if choice < 2:
         return Ask("read", key)
     # Find an earlier operation that added an item to this cart. The random choices of an operation depend
     # only on its number, so they can be repeated here.
     if choice < 5:
-        recent, start = min(i - first, 200), ctx.draw("back", i)
+        recent, start = min(i, 200), ctx.draw("back", i)
         for back in range(1, recent + 1):
             j = i - 1 - (start + back) % recent
             if ctx.draw("cart", j) % count == cart and ctx.draw("f", j) % 10 >= 5:

@@ -2,7 +2,6 @@
 
 from sunder.history.generator import Ask, Context
 from sunder.workloads.pass_through import workload
-from sunder.workloads.register import key_of
 from sunder.workloads.workload import Options
 
 
@@ -10,7 +9,7 @@ from sunder.workloads.workload import Options
     checkers=("linearizability", "availability", "logs"),
     values={"get": None, "put": int, "cas": tuple[int, int]},
     final_f="get",
-    window_operations_max=20_000,
+    generation_operations_max=20_000,
     reads=frozenset({"get"}),
 )
 def cas_register(ctx: Context, i: int, options: Options) -> Ask:
@@ -23,7 +22,7 @@ def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     """
 
     def key(j: int) -> str:
-        return key_of(ctx, j, options)
+        return f"k{ctx.draw('key', j) % options.keys}"
 
     def choice(j: int) -> int:
         return ctx.draw("f", j) % 10

@@ -11,7 +11,7 @@ AMOUNT_MAX = 5
     checkers=("counter", "availability", "logs"),
     values={"add": int, "read": None},
     final_f="read",
-    window_operations_max=20_000,
+    generation_operations_max=20_000,
     reads=frozenset({"read"}),
 )
 def counter(ctx: Context, i: int, options: Options) -> Ask:

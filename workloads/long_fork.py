@@ -16,7 +16,7 @@ READS_PER_WRITE = 3
     checkers=("transactions", "availability", "logs"),
     values={"txn": list[tuple[str, str, Any]]},
     final_f="txn",
-    window_operations_max=10_000,
+    generation_operations_max=10_000,
     final_value=lambda key, options: [("r", key, None)],
 )
 def long_fork(ctx: Context, i: int, options: Options) -> Ask:

@@ -96,14 +96,16 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the generator of the operations. The pauses between them are added later."""
     named: Keys = number_keys("k")
     """Returns the keys to read at the end."""
-    retires_keys: bool = False
-    """Whether clients of a long run move on to further keys. These are read at the end too."""
     final_value: Callable[[str, Options], Any] = lambda key, options: None
     """Returns the value of the final read of a key."""
     reads: frozenset[str] = frozenset()
     """Operations that change nothing. If they get no answer, they count as failed."""
-    window_operations_max: int = 0
-    """If clients can move to new keys at any time, the most operations for one window (workloads/windows.py). Otherwise 0."""
+    generation_operations_max: int = 0
+    """If clients can move to new keys at any time, the most operations for ten keys (workloads/keys.py). Otherwise 0."""
+    values_grow: bool = False
+    """Whether each operation on a key costs more than the one before, so that keys must retire even in a run of a minute."""
+    can_pause: bool = True
+    """Whether the clients can rest between two rounds. Otherwise, a run is one round."""
     invoker_type: Callable[[Any, Any, Options], Invoker]
     """The class of the invokers."""
 
@@ -141,10 +143,10 @@ class Fields(TypedDict, total=False):
     values: Mapping[str, Any]
     final_f: str
     named: Keys
-    retires_keys: bool
+    values_grow: bool
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]
-    window_operations_max: int
+    generation_operations_max: int
     invoker_type: Callable[[Any, Any, Options], Invoker]
 
 

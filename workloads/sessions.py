@@ -31,7 +31,7 @@ def _quorum(shape: int, any_: str, primaries: str, n: int) -> dict[str, Any]:
     ),
     values={"put": int, "delete": int, "get": None},
     final_f="get",
-    window_operations_max=20_000,
+    generation_operations_max=20_000,
 )
 def sessions(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys; each request has its own quorum, and writes use new, old or no contexts. Finds

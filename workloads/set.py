@@ -41,7 +41,7 @@ class _Invoker(StoreInvoker):
     ),
     values={"add": int, "read": None},
     final_f="read",
-    window_operations_max=1_000,
+    generation_operations_max=1_000,
     named=lambda options: [KEY],
     invoker_type=_Invoker,
 )

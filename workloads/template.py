@@ -1,7 +1,7 @@
 """The commands of an Antithesis test template send the requests (docs/guides/antithesis.md).
 
 The commands are known only when the containers run, and one of them may outlast all faults. So this workload generates
-nothing, and harness/core/phases/template.py starts them.
+nothing, and harness/core/participants/template.py starts them.
 """
 
 from sunder.history.generator import any_of
@@ -16,5 +16,6 @@ template = Declared(
     final_f=TEST_COMMAND,
     asks=lambda options: any_of(),
     named=lambda options: [],
+    can_pause=False,
     invoker_type=PassThroughInvoker,
 )

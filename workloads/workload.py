@@ -18,10 +18,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     n: int = 3
     hold_seconds: float = 0
     """The maximum time for which clients hold a lock, or keep a transaction open."""
-    short_lived_seconds: float = 0
-    """The length of the run, if registers should also use keys that clients soon abandon. Otherwise 0."""
-    retires_keys: bool = False
-    """Whether clients move on to new keys, if their values would otherwise grow without end."""
     streams: bool = False
     """Whether clients can keep a watch open."""
     streams_deletes: bool = False

@@ -12,7 +12,7 @@ The guarantee has these options:
 - `comes_to_rest` requires that anti-entropy stops sending keys after the last write.
 - `digests_seconds` requires that the digests of all nodes agree at least once during a recovery that lasts at least
   this many seconds.
-- `seconds_max` limits the time from the last heal until all replicas agree (checkers/health/agreement.py).
+- `seconds_max` limits the time from the last heal of each round until all replicas agree (checkers/health/agreement.py).
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,7 +22,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
-from sunder.checkers.health.agreement import Measured, measure, rounds
+from sunder.checkers.health.agreement import Measured, measure, measure_rounds, rounds, summarize
 from sunder.checkers.health.faults import evidence, seen_after
 from sunder.checkers.observations import Stage, find_home_replicas, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
@@ -67,12 +67,13 @@ class Convergence:
         after = guarantee.after
         counts = ConvergenceCounts()
         measured = measure(history, guarantee.seconds_max) if guarantee.same_hashes else None
+        times = measure_rounds(history, guarantee.seconds_max) if guarantee.same_hashes else []
         if (
             after == "replication"
             or history.select_observations("answer")
             or history.select_observations("agreement")
         ):
-            return _compare_answers(history, KeyCounts(), measured)
+            return _compare_answers(history, KeyCounts(), measured, times)
         doubts: list[str] = []
         undecided: list[str] = []
         diverged = _diverged_keys(history, after, counts, doubts)
@@ -93,47 +94,56 @@ class Convergence:
         if waits and measured is not None and measured.agreement.seconds is None:
             found += _different_digests(measured, min(waits), undecided)
         elif guarantee.seconds_max is not None:
-            found += _too_slow(measured, undecided)
+            found += _too_slow(times or [*filter(None, [measured])], undecided)
         if guarantee.comes_to_rest:
             found += _endless_anti_entropy(history)
-        return conclude(history, self, found, undecided, counts=counts, evidence=_evidence(measured))
+        return conclude(history, self, found, undecided, counts=counts, evidence=_evidence(measured, times))
 
 
-def _evidence(measured: Measured | None) -> dict[str, Any]:
-    return (
-        {}
-        if measured is None
-        else {"agreement": msgspec.json.decode(msgspec.json.encode(measured.agreement))}
-    )
+def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str, Any]:
+    """Shows the times of the rounds, unless the replicas still differed at the end of the run."""
+    shown = summarize(times) if times else None
+    if measured is not None and (
+        shown is None or (measured.agreement.seconds is None and shown.seconds is not None)
+    ):
+        shown = msgspec.structs.replace(measured.agreement, rounds=shown.rounds if shown else ())
+    return {} if shown is None else {"agreement": msgspec.json.decode(msgspec.json.encode(shown))}
 
 
-def _too_slow(measured: Measured | None, undecided: list[str]) -> list[Anomaly]:
-    """Returns an anomaly if replicas still differed after the time limit."""
-    if measured is None:
+def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: bool = True) -> list[Anomaly]:
+    """Returns an anomaly for each round after which replicas still differed at the time limit."""
+    if needs_times and not times:
         undecided.append(
             "the replicas were not compared after the heal, so their convergence time is unknown"
         )
-        return []
-    time, look = measured.agreement, measured.last_difference
-    limit = time.limit_seconds
-    if limit is None or (time.seconds is not None and time.seconds <= limit):
-        return []
-    agreed = "were never seen to agree" if time.seconds is None else f"agreed only after {time.seconds:.1f} s"
-    if look is None or time.differed_seconds <= limit:
-        undecided.append(
-            f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
-            "they answered too slowly or too late; raise the limit, or use fewer keys"
+    found: list[Anomaly] = []
+    for each in times:
+        time, look = each.agreement, each.last_difference
+        limit = time.limit_seconds
+        if limit is None or (time.seconds is not None and time.seconds <= limit):
+            continue
+        agreed = (
+            "were never seen to agree" if time.seconds is None else f"agreed only after {time.seconds:.1f} s"
         )
-        return []
-    message = (
-        f"Slow convergence: the replicas must agree within {limit:g} s of the last heal, but {agreed}; "
-        f"after {time.differed_seconds:.1f} s, {look.what}"
-    )
-    return [anomaly("slow", None, message, [(op, "the last difference") for op in look.proof])]
+        agreed += "".join(f" in round {own.round}" for own in time.rounds if own.round > 1 or len(times) > 1)
+        if look is None or time.differed_seconds <= limit:
+            undecided.append(
+                f"the replicas {agreed}, but no difference was seen after the limit of {limit:g} s, because "
+                "they answered too slowly or too late; raise the limit, or use fewer keys"
+            )
+            continue
+        message = (
+            f"Slow convergence: the replicas must agree within {limit:g} s of the last {time.after}, but {agreed}; "
+            f"after {time.differed_seconds:.1f} s, {look.what}"
+        )
+        found.append(anomaly("slow", None, message, [(op, "the last difference") for op in look.proof]))
+    return found
 
 
-def _compare_answers(history: History, counts: KeyCounts, measured: Measured | None) -> Verdict:
-    """Judges the comparison of all nodes' answers after the heal (harness/core/phases/comparison.py)."""
+def _compare_answers(
+    history: History, counts: KeyCounts, measured: Measured | None, times: Sequence[Measured]
+) -> Verdict:
+    """Judges the comparison of all nodes' answers after the heal (harness/core/rounds/comparison.py)."""
     keys: dict[Any, list[Operation]] = {}
     for look in history.select_observations("answer"):
         keys.setdefault(look.key, []).append(look)
@@ -149,10 +159,11 @@ def _compare_answers(history: History, counts: KeyCounts, measured: Measured | N
         if o.f == "answer" and o.type == "fail" and o.complete is not None
     }
     undecided: list[str] = []
+    found = found or _too_slow(times, undecided, needs_times=False)
     if not counts.keys and len(history.header.serving) != 1:
         undecided.append("fewer than two nodes answered reads at the end, so no replicas were compared")
     elif measured is not None and not found:
-        found += _too_slow(measured, undecided)
+        found += [] if times else _too_slow([measured], undecided)
         if measured.agreement.seconds is None and not (found or undecided):
             look = measured.last_difference
             undecided.append(f"the replicas were never seen to agree{f': {look.what}' if look else ''}")
@@ -177,7 +188,7 @@ def _compare_answers(history: History, counts: KeyCounts, measured: Measured | N
         found,
         undecided,
         counts=counts,
-        evidence=_evidence(measured),
+        evidence=_evidence(measured, times),
         not_judged=not_judged,
     )
 

@@ -1,22 +1,66 @@
-"""Measures the convergence time: how long the replicas needed after the last heal until all of them agreed.
+"""Reads the convergence times: how long the replicas needed after each round until all of them agreed.
 
-The time begins with the phase `recovery`, when all faults have ended and the clients have stopped. The built-in store
-shows a digest of each token range. For any other database, the harness reads every key through every node, and records
-each round as an observation `agreement` (harness/core/phases/comparison.py).
+The time begins when the last fault has really ended. If clients went on writing after that, it begins with their last
+write. The harness sees the replicas only now and then, so each time has two bounds: they still differed at the lower one,
+and agreed at the upper one. It records them as an observation `convergence` (harness/core/rounds/stopwatch.py).
+
+`measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have no other
+time. The built-in store shows a digest of each token range there. For any other database, the harness reads every key
+through every node, and records the result as an observation `agreement`.
 """
 
-from collections.abc import Iterator
-from typing import Literal
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Literal
 
 import msgspec
 
+from sunder.checkers.health.faults import seen_after
 from sunder.history.history import History, Malformed, Operation
+from sunder.history.op import SETTLE
 
 CURVE_MAX = 200
 """The maximum number of points in `Agreement.curve`."""
 
 MOMENT_NS = 5_000_000_000
 """How long replicas that have already agreed may differ again."""
+
+
+OBSERVATION = "convergence"
+
+Unit = Literal["keys", "token ranges"]
+After = Literal["heal", "write"]
+
+
+class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
+    """The value of an observation `convergence`. All times but `began_ns` are nanoseconds since that time."""
+
+    round: int
+    began_ns: int
+    after: After
+    """What the time counts from."""
+    lower_ns: int
+    upper_ns: int | None
+    """None if the replicas were never seen to agree."""
+    unit: Unit
+    nodes: tuple[str, ...]
+    """The nodes that were compared."""
+    what: str = ""
+    """The last difference in words."""
+    curve: Annotated[tuple[tuple[int, int], ...], msgspec.Meta(min_length=1)]
+    """The number of keys or token ranges that differed at each time."""
+
+
+class Bounds(msgspec.Struct, frozen=True, kw_only=True):
+    """The convergence time of one round in seconds, as a verdict shows it."""
+
+    round: int
+    at_seconds: float
+    """When the time began, since the start of the run."""
+    lower: float
+    upper: float | None
+    siblings: int | None = None
+    """The number of keys that had several values after the round. None if no key was read."""
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,7 +84,7 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Agreement(msgspec.Struct, frozen=True, kw_only=True):
-    """The convergence time of a run. All times are seconds since the last heal."""
+    """The convergence time of a run, which is that of its slowest round. All times are seconds since that round's end."""
 
     seconds: float | None
     """The time by which all replicas agreed. None if they were never seen to agree."""
@@ -48,9 +92,11 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """The last time at which replicas were seen to differ. The true convergence time lies between this and `seconds`."""
     watched_seconds: float
     limit_seconds: float | None = None
-    unit: Literal["keys", "token ranges"]
+    unit: Unit
     curve: tuple[tuple[float, int], ...]
     """The number of keys or token ranges that differed at each time."""
+    after: After = "heal"
+    rounds: tuple[Bounds, ...] = ()
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -77,14 +123,60 @@ def rounds(history: History) -> list[tuple[Operation, Round]]:
         raise Malformed(f"an observation `agreement` cannot be read: {problem}") from None
 
 
+def measure_rounds(history: History, limit_seconds: float | None) -> list[Measured]:
+    """Returns the convergence time of each round. Raises Malformed if one of them is damaged."""
+    found: list[Measured] = []
+    settles = [op for op in history.nemesis if op.f == SETTLE]
+    for look in history.select_observations(OBSERVATION):
+        try:
+            time = msgspec.convert(look.value, RoundTime)
+        except msgspec.ValidationError as problem:
+            raise Malformed(f"an observation `{OBSERVATION}` cannot be read: {problem}") from None
+        at = bisect_left(settles, look.index, key=lambda op: op.index) - 1
+        seen = seen_after(settles[at]) if at >= 0 and look.index < settles[at].end else {}
+        bounds = Bounds(
+            round=time.round,
+            at_seconds=_seconds(time.began_ns),
+            lower=_seconds(time.lower_ns),
+            upper=None if time.upper_ns is None else _seconds(time.upper_ns),
+            siblings=count if seen.get("keys") and isinstance(count := seen.get("siblings"), int) else None,
+        )
+        agreement = Agreement(
+            seconds=bounds.upper,
+            differed_seconds=bounds.lower,
+            watched_seconds=_seconds(time.curve[-1][0]),
+            limit_seconds=limit_seconds,
+            unit=time.unit,
+            curve=tuple((_seconds(at_ns), count) for at_ns, count in time.curve),
+            after=time.after,
+            rounds=(bounds,),
+        )
+        difference = Look(time.began_ns + time.lower_ns, 1, time.what, (look,)) if time.what else None
+        found.append(Measured(agreement, difference))
+    return found
+
+
+def summarize(times: Sequence[Measured]) -> Agreement:
+    """Returns the time of the slowest round, with the bounds of all."""
+    slowest = max(
+        (each.agreement for each in times),
+        key=lambda each: (each.seconds is None, each.seconds or each.watched_seconds),
+    )
+    return msgspec.structs.replace(slowest, rounds=tuple(b for each in times for b in each.agreement.rounds))
+
+
+def _seconds(ns: int) -> float:
+    return round(max(0, ns) / 1e9, 3)
+
+
 def measure(history: History, limit_seconds: float | None) -> Measured | None:
-    """Returns the convergence time, or None if the replicas were not compared after the heal."""
+    """Returns the time of the comparison at the end of the run, or None if the replicas were not compared after the heal."""
     begin = history.phases.get("recovery")
     if begin is None:
         return None
     healed_ns = history.event(begin).time
     if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
-        looks = [Look(op.invoke.time, each.differing, _keys_text(each), (op,)) for op, each in read]
+        looks = [Look(op.invoke.time, each.differing, describe_keys(each), (op,)) for op, each in read]
         agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns
     elif looks := _until_agreement([*_compare_digests(history, begin)], healed_ns):
         agreed_ns = None if looks[-1].differing else looks[-1].at_ns
@@ -107,7 +199,8 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
     return Measured(agreement, next((look for look in reversed(looks) if look.differing), None))
 
 
-def _keys_text(each: Round) -> str:
+def describe_keys(each: Round) -> str:
+    """Says which nodes differ on how many keys."""
     keys = f"{each.differing:,} of {each.keys:,} keys, such as {each.example}"
     if not each.behind:
         return f"the values still changed for {keys}"

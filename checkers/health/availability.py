@@ -27,7 +27,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import READER
+from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SETTLE, is_auditor
 
 NO_PHASE = "run"
 """The phase of all events that come before the first named phase."""
@@ -79,10 +79,11 @@ class Availability:
         phases, nodes, under_faults, after_heal = (defaultdict[str, Counter[str]](Counter) for _ in range(4))
         final: defaultdict[Any, list[Operation]] = defaultdict(list)
         worked: Operation | None = None
+        has_tried = False
         served: defaultdict[str, list[Operation]] = defaultdict(list)
         """The operations of each kind that succeeded before the heal."""
         for op in history.client:
-            if op.parent is not None:
+            if op.parent is not None or is_auditor(op.process):
                 continue
             count = history.weigh(op)
             phases[names[bisect_right(starts, op.index)]][op.type] += count
@@ -95,6 +96,7 @@ class Availability:
                 after_heal[op.f][op.type] += count
             elif at := bisect_left(begins, op.index):
                 end = windows[at - 1][1]  # the end of the last fault window that began before the operation
+                has_tried |= op.index < end
                 if op.index < end and (op.type != "ok" or op.end < end):
                     under_faults[op.f][op.type] += count
             if op.invoke.meta.get("final"):
@@ -115,10 +117,16 @@ class Availability:
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
+        # Faults may leave no chance to any operation. If clients were served before each round, and tried during its faults,
+        # then the operations before and after the faults prove the load.
+        is_in_rounds = has_tried and not history.header.config.get("faults") and _has_rounds(history)
         little = (
             untested
+            or _ended_early(history)
             or _struck_too_late(history)
-            or _too_little(by_phase, during, after, faults=bool(windows))
+            or _too_little(
+                by_phase, {} if is_in_rounds else during, after, faults=bool(windows) and not is_in_rounds
+            )
             or _stopped_working(history)
             or _unread(history, served)
             or _unchosen(history)
@@ -142,6 +150,9 @@ class Availability:
             if nodes[node]["ok"] and node not in late
         ]
         not_judged += _name_refusing_nodes(history)
+        not_judged += [
+            f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)
+        ]
         evidence = {
             "ok": sum(each["ok"] for each in by_phase.values()),
             "sent": phases["safety"].total(),
@@ -170,7 +181,7 @@ def _name_refusing_nodes(history: History) -> list[str]:
         return []
     asked = Counter[tuple[str, str]]()
     for op in history.client:
-        if op.parent is None and op.node:
+        if op.parent is None and op.node and not is_auditor(op.process):
             asked[op.f, op.node] += history.weigh(op)
     served = {(op.f, op.node) for op in history.client if op.type == "ok"}
     nodes: dict[str, list[str]] = {}
@@ -187,6 +198,17 @@ def _explain_untested(*, worked: bool, read: bool, ended: bool) -> str:
     if not read:
         return "no key was read after the heal"
     return "" if ended else "the history ends during the final reads"
+
+
+def _has_rounds(history: History) -> bool:
+    """Whether the run has waited for service before each burst of faults that followed a settled round."""
+    return history.header.config.get("rounds") == 0 and any(op.f == SETTLE for op in history.nemesis)
+
+
+def _ended_early(history: History) -> str:
+    """Says why the run had fewer rounds than planned."""
+    ended = (e for e in history.harness_events if e.process == NEMESIS and e.f == ENDED_EARLY)
+    return next((f"the run ended early: {each.error}" for each in ended), "")
 
 
 def _struck_too_late(history: History) -> str:
@@ -377,8 +399,8 @@ def _of(seen: dict[str, Any], f: str = "") -> str:
 LASTING = frozenset(
     {"partition", "pause", "clock", "network", "disk-full", "slow-disk", "membership", "client"}
 )
-"""The types of faults that end when they are healed. All other faults, such as lost data, count as active until the
-phase `heal`.
+"""The types of faults that end when they are healed. All other faults, such as lost data, count as active until
+their round ends.
 """
 
 
@@ -392,7 +414,10 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
         begun = find_strike(history, op)
         if op.index >= end or begun is None or op.type != "ok":
             continue
-        if not op.invoke.meta.get("heal"):
+        if op.f == SETTLE:
+            spans += [(begin, op.index) for begin in since.values()]
+            since.clear()
+        elif not op.invoke.meta.get("heal"):
             since.setdefault(family, begun[0] - 1)
         elif family in LASTING and family in since:
             spans.append((since.pop(family), op.index))

@@ -27,6 +27,7 @@ from sunder.checkers.health.faults import (
 )
 from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
+from sunder.history.op import is_auditor
 
 OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
@@ -176,6 +177,7 @@ def _list_requests(history: History) -> Iterator[Operation]:
     The harness repeats those for a long time, also through nodes that never serve reads, such as standbys.
     """
     done = [op for op in history.client if op.parent is None and op.complete is not None]
+    done = [op for op in done if not is_auditor(op.process)]
     served = {op.key: op.end for op in reversed(done) if op.type == "ok" and op.invoke.meta.get("final")}
     for op in done:
         if op.type == "ok" or not op.invoke.meta.get("final") or op.end < served.get(op.key, sys.maxsize):

@@ -122,6 +122,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
             return f"{answer}"
         case "agreement":
             return f"{answer['differing']} of {answer['keys']} keys differ"
+        case "convergence":
+            return f"the replicas differed for {answer['lower_ns'] / 1e9:.1f} s after round {answer['round']}"
         case "member-digest":
             return ", ".join(f"{name} {value}" for name, value in answer.items()) or "no digest"
         case "invariant":

@@ -32,6 +32,9 @@ from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 
+SLOWDOWN_MAX = 4
+"""The checks between rounds, and a slow machine, may make a run this many times as long as its `time`."""
+
 GRACE_SECONDS = 300.0
 """How much longer than expected a job may take before its worker is stopped."""
 
@@ -79,7 +82,7 @@ class Worker:
         self._outside = not find_world(s.world).simulated
         if self._stopped:
             child.process.kill()
-        run_seconds = s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
+        run_seconds = SLOWDOWN_MAX * s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
         # Allow time for a complete run even when shrinking, because shrinking ends with such a run.
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else limit_seconds(s)

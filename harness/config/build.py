@@ -8,7 +8,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.judging.result import Result
@@ -39,4 +39,4 @@ def run_settings(
     lean: bool = False,
 ) -> Result:
     """Builds a test and runs it."""
-    return runner.run(build_test(settings, schedule, lean=lean), folder=folder, progress=progress)
+    return execution.run(build_test(settings, schedule, lean=lean), folder=folder, progress=progress)

@@ -18,7 +18,7 @@ from sunder.harness.config import fault_schedule
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
-from sunder.harness.config.settings import ALL, BUILT_IN, SIZES, Settings
+from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
 from sunder.harness.core.test import Test
 from sunder.harness.core.validation import find_problems
 from sunder.harness.judging.verdicts import must_be_obligations
@@ -65,6 +65,8 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
     Raises UsageError if a setting is unknown or has an impossible value.
     """
     content = dict(written)
+    for key in sorted(content.keys() & REMOVED.keys()):
+        raise UsageError(f"{source}{': ' * bool(source)}{key} has been removed: {REMOVED[key]}")
     if (schedule := content.get("faults")) is not None:
         if source not in ("", ENVIRONMENT) and (named := fault_schedule.file_of(schedule)) is not None:
             raise must_repeat(source, {"faults": named})
@@ -91,16 +93,18 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    return screen_settings(settings_of(read(written, source)))
+    kept = {key: value for key, value in written.items() if key not in REMOVED}
+    return screen_settings(settings_of(read(kept, source)))
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
     known = {o.variable: o.key for o in OPTIONS}
+    removed = {f"SUNDER_{key.upper()}": key for key in REMOVED}
     found: dict[str, str] = {}
     for variable, value in environment.items():
-        if variable in known:
-            found[known[variable]] = value
+        if key := known.get(variable) or removed.get(variable):
+            found[key] = value
         elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
             raise refuse_unknown("variable", variable, known)
     return found
@@ -153,8 +157,6 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
         chosen.setdefault("system", usual_system(chosen["workload"]))
     if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
         chosen.setdefault("world", "kubernetes")
-    if ALL in chosen.get("nemesis", ()):
-        chosen.setdefault("pace", "watchful")
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))

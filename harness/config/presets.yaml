@@ -3,13 +3,15 @@
 # Some use only one repair mechanism, because the others would hide its bugs. Many presets use many keys. Most values are
 # then never overwritten, and the final reads reveal lost writes.
 
-# The settings that a preset does not change. Most runs have ten seconds of load and faults.
+# The settings that a preset does not change. Most runs have ten seconds of load and faults. They are one round,
+# because the reads between rounds would repair the replicas that these presets look at.
 defaults:
   workload: register
   nemesis: partition,kill,pause
   time: 10
   recovery_time: 30
   nemesis_interval: 2
+  rounds: 1
   rate: 50
   keys: 8
 

@@ -1,6 +1,6 @@
 """Defines the settings that every run has. They are a test as plain data, which files and flags can describe."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
@@ -20,6 +20,12 @@ SIZES: dict[str, tuple[float, ...]] = {
     "rate": (100.0, 100.0, 300.0),
 }
 """The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
+
+REMOVED = {
+    "pace": "faults now wait for clients by default, and `--rounds 1` keeps the planned times",
+    "windows": "long runs, and runs with `--fail-fast`, are judged while they last",
+}
+"""The settings of earlier versions, each with what has replaced it. Saved runs may still contain them."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -177,10 +183,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "obligations that shall not count, such as fault:clock (see `sunder docs verdicts`)", by_file=True
         ),
     ] = None
-    pace: Annotated[
-        Literal["planned", "watchful"] | None,
-        Help("when faults strike: at planned times, or as soon as clients are served again"),
-    ] = None
+    rounds: Annotated[
+        int,
+        Help(
+            "divide --time into this many rounds; 1: a classic Jepsen test; 0: a round for most bursts of faults",
+            high=100_000,
+        ),
+    ] = 0
     vary: Annotated[
         tuple[str, ...] | None,
         Help(
@@ -197,10 +206,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = None
 
-    windows: Annotated[
-        Literal["on", "off"] | None,
-        Help("retire keys every few seconds, and judge them during the run; long runs do this by default"),
-    ] = None
     fail_fast: Annotated[
         bool | None, Help("stop at the first anomaly; docker: keep the nodes as they are then", by_file=True)
     ] = None

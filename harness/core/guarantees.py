@@ -25,7 +25,6 @@ from sunder.harness.common.errors import duration_seconds
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.properties import properties_of
-from sunder.history.op import BACKUP
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads import API, TEMPLATE
 from sunder.workloads.several import Several, parts_of
@@ -167,19 +166,6 @@ def problem_of_exits(database: Database) -> str:
         needs = "a fault, a text of at least 4 characters, and at most 120 `after_seconds`"
         return f"each expected exit of {database.name} needs {needs}: write {example}"
     return ""
-
-
-def needs_short_lived_keys(database: Database, workload: Workload) -> bool:
-    """Whether the final reads must show lost writes of registers, although they show only the last write of each key.
-
-    This includes runs with backups, because clients overwrite the keys that a restore has lost.
-    """
-    if not database.read_every_node or all(part.name not in REGISTERS for part in parts_of(workload)):
-        return False
-    return BACKUP in database.test.families or "lost_writes" in (
-        *database.guarantees_by_checker(workload),
-        *database.test.checker_names,
-    )
 
 
 def compares_replicas(database: Database, workload: Workload) -> bool:

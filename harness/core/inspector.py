@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from sunder.harness.core.world import Unsupported
@@ -41,6 +41,17 @@ class Inspector:
         Returns what is still missing after `limit_ns`, by kind. All values are empty if nothing is missing.
         """
         raise Unsupported("this database cannot show whether its replicas agree")
+
+    @property
+    def sees_differences(self) -> bool:
+        return type(self).find_differences is not Inspector.find_differences
+
+    async def find_differences(self) -> Collection[str] | None:
+        """Returns the parts of the data, such as token ranges, whose replicas differ now. None if that is unknown.
+
+        This measures the convergence time after each round. It is called often, so it should record nothing.
+        """
+        return None
 
     async def is_settled(self) -> bool:
         """Whether the nodes have finished their repairs. The recovery lasts until this is True twice in a row."""

@@ -28,6 +28,7 @@ from sunder.history.generator import (
     Draw,
     Generator,
     Pending,
+    any_of,
     bit,
 )
 from sunder.history.op import HOLD, NEMESIS, UNCHANGED, Op
@@ -92,13 +93,15 @@ class Interpreter:
     grace_ns: int = GRACE_NS
     nemesis_grace_ns: int = 0
     is_unpaced: bool = False
+    stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    """Setting this has the same effect as `stop`, at the next event."""
 
     def __post_init__(self) -> None:
         concurrency = self.concurrency
         assert concurrency > 0, f"at least one client is needed, not {concurrency}"
         self.nemesis_grace_ns = max(self.grace_ns, self.nemesis_grace_ns)
         self.errors: list[str] = []
-        self.is_stopped = False
+        self._is_stopped = False
         self._workers = {
             thread: _Worker(thread, self._unused_process(thread)) for thread in range(concurrency)
         }
@@ -128,28 +131,46 @@ class Interpreter:
     async def run(self) -> list[str]:
         """Runs the generator to its end, then closes all clients. Returns the errors of the harness."""
         try:
-            await self._loop()
+            await self._loop(drains=True)
         finally:
-            for worker in self._workers.values():
-                if worker.op is not None:
-                    self._cancel(worker)
-                self._close_client(worker)
+            self.close()
         await self._unwind()
         return self.errors
 
+    async def advance(self, generator: Generator) -> None:
+        """Runs a generator to its end. Open operations go on, and the clients stay connected for the next generator."""
+        self.generator = generator
+        await self._loop(drains=False)
+        self.generator = any_of()
+
+    def close(self) -> None:
+        """Cancels the open operations, and closes all clients."""
+        for worker in self._workers.values():
+            if worker.op is not None:
+                self._cancel(worker)
+            self._close_client(worker)
+
+    @property
+    def is_stopped(self) -> bool:
+        return self._is_stopped or self.stopping.is_set()
+
+    @property
+    def is_nemesis_busy(self) -> bool:
+        return bool(self._busy & bit(NEMESIS_THREAD))
+
     def stop(self) -> None:
         """Asks the generator for no further operations. Those that are running may complete."""
-        self.is_stopped = True
+        self._is_stopped = True
         self._wake.set()
 
-    async def _loop(self) -> None:
+    async def _loop(self, *, drains: bool) -> None:
         waiting_since = -1
         while True:
             if self._failure is not None:
                 raise self._failure
             now = self.world.now_ns()
             until = self._invoke_all(now)
-            if until is None and not self._busy:
+            if until is None and not (drains and self._busy):
                 return
             if until is None or until == NEVER:
                 assert self._busy, (

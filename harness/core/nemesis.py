@@ -1,4 +1,4 @@
-"""Injects the faults of a run. Records the evidence of each fault, and the state of the cluster before and after it.
+"""Injects the faults of a run. Records the evidence of each fault, and the state of the cluster while it lasts.
 
 The interpreter treats the nemesis like a client: it calls `prepare` and `invoke` for each planned fault. `_perform` decides
 who injects the fault: the world, the database, or a user's `Fault`.
@@ -8,7 +8,8 @@ Real nodes may need long to restart or to join. The plan does not wait for them 
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Literal, cast
 
 import msgspec
@@ -22,18 +23,18 @@ from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
 from sunder.harness.core.world import Unsupported
 from sunder.history.generator import NEVER
-from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
+from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
+from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.draw import Draw
-from sunder.nemeses.fault import Action, Disruption, Evidence, Quiesce
+from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Quiesce, Settle
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.plan import continue_plan
 from sunder.nemeses.process import Kill, Restart
-from sunder.nemeses.schedule import LEFT_STARTING, TimedFault
+from sunder.nemeses.schedule import LEFT_STARTING, TimedFault, split_round
 from sunder.nemeses.target import LAST, LEADER, is_late, nodes_in
-from sunder.nemeses.watchful import split_burst
 
 When = Literal["before", "after", "now"]
 
@@ -44,6 +45,12 @@ HEAL_AGAIN_NS = 500_000_000
 
 RECENT_NS = 250_000_000
 """If the last record of the cluster state is older than this, the state is recorded again before a fault."""
+
+LOOK_NS = 300_000_000
+"""The time that a record of the cluster state may need on real nodes. It fits only into longer gaps of the plan."""
+
+NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
+"""The heals whose faults end only when they have completed. All others take effect at once."""
 
 
 class Nemesis:
@@ -58,10 +65,20 @@ class Nemesis:
         planned: Sequence[TimedFault],
         families: tuple[str, ...],
     ) -> None:
-        self.planned = list(planned)
+        schedule = cluster.test.schedule
+        self.planned = sorted(schedule.faults, key=lambda e: (e.time, e.order)) if schedule else list(planned)
         """The faults and heals of the whole run, in order of time."""
         self.families = families
-        """The kinds of faults that must have an effect, and that `heal_all` heals."""
+        """The kinds of faults that must have an effect."""
+        self.ended_ns = self.completed_ns = 0
+        """When a fault last ended, and when the latest fault or heal completed."""
+        self.lag_ns = 0
+        """How far the run is behind its plan, because of the checks between its rounds."""
+        self._settles_ns = 0
+        self.victims: list[str] = []
+        """The nodes that the faults of this round have hit. The latest one comes last."""
+        self._broken: dict[Heal, set[str]] = {}
+        """The heals that are still needed, each without its nodes, and the nodes that need it."""
         self.standing: dict[str, type[Action]] = {}
         """Maps the name of each active fault to the class of its heal. The oldest fault comes first. The user's own
         faults appear under the name of their family."""
@@ -72,7 +89,7 @@ class Nemesis:
         self._inspector = inspector
         self._recorder = recorder
         current = {LEADER: lambda: cluster.leader_name or "", LAST: lambda: recorder.answered}
-        self.targets = Targets(cluster.world, draw, inspector, self.planned, current)
+        self.targets = Targets(cluster.world, draw, inspector, planned, current)
         self._budget = Budget.of(cluster.test)
         self._unfinished = Unfinished(cluster, self._upcoming, lambda: self._overlaps)
         self.administrator = Administrator(cluster, recorder)
@@ -82,8 +99,20 @@ class Nemesis:
         self._overlaps = not cluster.test.world.deterministic
         self._turn = asyncio.Lock()
         self._looked_ns = -1 - RECENT_NS
+        self._looking: asyncio.Task[None] | None = None
+        self._is_due = asyncio.Event()
 
     # The plan
+
+    @property
+    def planned_ns(self) -> int:
+        """The present time of the plan. It stands still between two rounds."""
+        return self._settles_ns or self._world.now_ns() - self.lag_ns
+
+    @property
+    def remaining(self) -> Sequence[TimedFault]:
+        """The planned faults and heals that have not begun."""
+        return self.planned[self._invoked :]
 
     def prepare(self, op: Op) -> Op:
         """Returns the next planned fault with the nodes that it will hit. The history records it in this form."""
@@ -94,13 +123,18 @@ class Nemesis:
         # Quiesce injects several heals, and each of them records the state itself.
         if not self._test.observes or isinstance(op.value, Quiesce):
             return await self._complete(op)
+        await self._end_looks()
+        is_inline = self._test.world.deterministic  # there, no look can delay a fault unevenly
         async with self._turn:
             await self._unfinished.await_changes(self._world.now_ns())
-            if self._world.now_ns() - self._looked_ns > RECENT_NS:
+            if is_inline and self._world.now_ns() - self._looked_ns > RECENT_NS:
                 await self._record_state("before", op.index)
             done = await self._complete(op)
-            if op.meta.get("family") != MAINTENANCE:  # a fault may be due at once
+            if is_inline and op.meta.get("family") != MAINTENANCE:  # a fault may be due at once
                 await self._record_state("after", op.index)
+        if not is_inline and (gap_ns := self._find_gap_ns()) >= LOOK_NS:
+            due_ns = op.time + gap_ns
+            self._looking = self._world.spawn(self._look_until(due_ns, op.index, gap_ns), name="look")
         if not isinstance(op.value, Disruption | EndCustom | SettleRing):
             # A fault has ended, so heals that it may have prevented get another chance.
             for heal in self._unfinished.take_failed_heals():
@@ -111,14 +145,27 @@ class Nemesis:
         """Says that the plan has ended. The final heals wait as long as necessary."""
         self._overlaps = False
 
-    def replan(self, other: list[TimedFault], now_ns: int) -> list[TimedFault]:
-        """Continues with another plan from now on. Returns the faults and heals that are still to come."""
+    def replan(self, other: list[TimedFault], now_ns: int) -> None:
+        """Continues with another plan from this planned time on."""
         self.planned = continue_plan(self.planned, self._invoked, other, now_ns)
-        return self.planned[self._invoked :]
 
-    def record_left_out(self) -> None:
-        """Records the planned faults that were never injected."""
-        for left in self.planned[self._invoked :]:
+    async def settle(self, examine: Callable[[], Awaitable[Evidence]]) -> Evidence:
+        """Records the step that ends a round. Heals what is broken, and then returns the result of `examine`."""
+        step = self.remaining[0]
+        invocation = self._recorder.invoke(self.prepare(Op(NEMESIS, "invoke", "", None, step.fault)))
+        self._settles_ns = step.time
+        await self.heal_all()
+        evidence = await examine()
+        self._recorder.complete(invocation.complete_as("ok", evidence))
+        self.victims.clear()
+        self.lag_ns, self._settles_ns = self._world.now_ns() - step.time, 0
+        return evidence
+
+    def record_left_out(self, reason: str = "") -> None:
+        """Records the planned faults that were never injected. With a `reason`, the run has tested too little."""
+        if reason:
+            self._recorder.event(Op(NEMESIS, "info", ENDED_EARLY, error=reason))
+        for left in self.remaining:
             if isinstance(left.fault, Disruption) and left.fault.family != MAINTENANCE:
                 value = {"at_ns": left.time, **msgspec.to_builtins(left.fault)}
                 self._recorder.event(
@@ -131,14 +178,11 @@ class Nemesis:
 
     def _upcoming(self) -> Sequence[TimedFault]:
         """Returns the present fault and the later ones, if they may begin before the present one has ended."""
-        schedule, present = self._test.schedule, max(0, self._invoked - 1)
-        if not self._overlaps:
+        planned, _ = split_round(self.planned[max(0, self._invoked - 1) :])  # a round waits for its nodes
+        if not self._overlaps or not planned:
             return ()
-        if schedule is None:  # the next burst of a watchful plan waits for the nodes anyway
-            return split_burst(self.planned[present:])[0]
         # A replay keeps the order of the events, so it waits for nodes that answered in time in the original run.
-        planned = sorted(schedule.faults, key=lambda each: (each.time, each.order))[present:]
-        return planned if planned and planned[0].left_starting else ()
+        return planned if self._test.schedule is None or planned[0].left_starting else ()
 
     # One fault
 
@@ -156,6 +200,11 @@ class Nemesis:
         disturbs = fault.family != MAINTENANCE
         if disturbs:
             self.administrator.note_fault(is_active=True)
+        if isinstance(fault, Disruption) and disturbs:
+            self.victims += [node for node in nodes_in(fault) if node in self._world.nodes]
+            if not faults.is_instant(fault):  # even an injection that fails may break something
+                heal = faults.undo(fault)
+                self._broken.setdefault(_for_nodes(heal, ()), set()).update(nodes_in(heal))
         try:
             evidence = await self._perform(fault)
             self._note(op.f, fault, evidence)
@@ -163,6 +212,7 @@ class Nemesis:
             return op.complete_as("fail", error=str(problem))
         finally:
             if disturbs:
+                self.completed_ns = self._world.now_ns()
                 self.administrator.note_fault(is_active=bool(self.standing))
                 self.administrator.end_repeats()
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._unfinished else {}
@@ -177,6 +227,8 @@ class Nemesis:
         match fault:
             case Quiesce():
                 return await self._quiesce()
+            case Settle():
+                raise AssertionError("the runner ends rounds")
             case Restart():
                 return await self._unfinished.restart(fault)
             case SettleRing():
@@ -197,7 +249,11 @@ class Nemesis:
                 return await self._world.inject(fault)
 
     def _note(self, name: str, fault: Action, evidence: Evidence) -> None:
-        """Notes which faults are active now, and which heals must be repeated."""
+        """Notes which faults are active now, when one has ended, and which heals must be repeated."""
+        if isinstance(fault, Heal):
+            self._note_heal(fault, evidence)
+        elif faults.is_instant(fault) and fault.family != MAINTENANCE:
+            self.ended_ns = max(self.ended_ns, evidence.verified_ns)
         if isinstance(fault, Disruption):
             if evidence.verified and not faults.is_instant(fault):
                 self.standing[fault.family if isinstance(fault, Custom) else name] = fault.heal
@@ -210,11 +266,31 @@ class Nemesis:
         if isinstance(fault, Custom):  # a repeated heal must not end the new fault
             self._unfinished.forget(faults.undo(fault))
 
+    def _note_heal(self, heal: Heal, evidence: Evidence) -> None:
+        kind = _for_nodes(heal, ())
+        broken = self._broken.get(kind)
+        if broken is None or (nodes_in(heal) and broken.isdisjoint(nodes_in(heal))):
+            return
+        self.ended_ns = evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns
+        if evidence.verified:
+            broken -= {*nodes_in(heal)}
+            if not broken:
+                del self._broken[kind]
+
     # Faults outside the plan
+
+    @property
+    def restarts_nodes(self) -> bool:
+        """Whether the faults of this run end with restarts. Then nodes that exit by themselves are started too."""
+        return any(isinstance(heal, Restart | MendDisk) for heal in faults.healers(self.families, ()))
 
     async def heal_all(self) -> None:
         """Ends all faults. Repeats heals of the user's own code for a while, if they do not end their faults."""
-        for heal in faults.healers(self.families, self._world.nodes, self._supporting):
+        await self._end_looks()
+        for general in faults.healers(self.families, self._world.nodes, self._supporting):
+            if (broken := self._broken.get(_for_nodes(general, ()))) is None:
+                continue
+            heal = _for_nodes(general, tuple(node for node in self._test.all_nodes if node in broken))
             deadline_ns = self._world.now_ns() + HEAL_NS_MAX
             done, repeated = await self._inject(heal), False
             while isinstance(heal, EndCustom) and not done.value.verified:
@@ -265,8 +341,35 @@ class Nemesis:
 
     async def idle(self) -> None:
         """Waits until the observation that is in progress has ended."""
+        await self._end_looks()
         async with self._turn:
             pass
+
+    def _find_gap_ns(self) -> int:
+        """Returns the planned time from the present fault or heal to the next. It is 0 if the present one is not planned."""
+        if self._recorder.depth(NEMESIS) > 1 or self._recorder.phase != "safety" or not self._invoked:
+            return 0
+        present, *later = self.planned[self._invoked - 1 : self._invoked + 1]
+        return (later[0].time if later else self._test.time_ns) - present.time
+
+    async def _look_until(self, due_ns: int, fault: int, gap_ns: int) -> None:
+        """Records the state right after a fault, and again shortly before the next one is due."""
+        async with self._turn:
+            await self._record_state("after", fault)
+        if gap_ns < 2 * LOOK_NS:
+            return
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._is_due.wait(), (due_ns - LOOK_NS - self._world.now_ns()) / 1e9)
+        async with self._turn:
+            await self._record_state("now")
+
+    async def _end_looks(self) -> None:
+        """Waits for the looks between two faults. A slow machine must not leave them out, because they are evidence."""
+        looking, self._looking = self._looking, None
+        if looking is not None:
+            self._is_due.set()
+            await looking
+            self._is_due.clear()
 
     async def _record_state(self, when: When, fault: int | None = None) -> None:
         state = await self._world.cluster_state()
@@ -274,6 +377,13 @@ class Nemesis:
         invocation = self._recorder.invoke(Op(PROBE, "invoke", "cluster-state", meta=meta))
         self._recorder.complete(invocation.complete_as("ok", state, **meta))
         self._looked_ns = self._world.now_ns()
+
+
+def _for_nodes(heal: Heal, nodes: tuple[str, ...]) -> Heal:
+    """Returns the same heal for other nodes. Some heals always affect all nodes."""
+    return (
+        EndCustom(nodes, heal.family) if isinstance(heal, EndCustom) else faults.make_heal(type(heal), nodes)
+    )
 
 
 def _find_unhealed_nodes(evidence: Evidence) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
-from sunder.nemeses.plan import Scope, budget, creeping, parts, scheme, swarm
+from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, scheme, swarm
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import FOLLOWER, nodes_in
 
@@ -25,7 +25,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     """
     database, draw = test.database, Draws(test.seed if seed is None else seed)
     names, spares = test.world.name_nodes(database), test.world.name_spares()
-    interval_ns = int((test.nemesis_interval_seconds or database.nemesis_interval_seconds) * 1e9)
+    interval_ns = test.interval_ns
     if test.script is not None:
         return [event for event in test.script.plan(test.all_nodes, draw) if event.time < test.time_ns]
     if test.creeping_rot:
@@ -62,12 +62,14 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         interval_ns,
         draw,
         varied=test.swarm,
-        watchful=test.watchful and bool(families),
+        in_rounds=test.has_own_rounds,
     )
-    if MAINTENANCE not in test.families:
-        return planned
-    operations = choose_operations(list_targets(test), draw) if test.watchful else list_targets(test)
-    return add_maintenance(planned, operations, names, (begin_ns, test.time_ns), draw)
+    if MAINTENANCE in test.families:
+        operations, end_ns = list_targets(test), test.time_ns
+        if test.has_own_rounds and planned:
+            operations, end_ns = choose_operations(operations, draw), planned[-1].time
+        planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw)
+    return divide_into_rounds(planned, test.rounds, test.time_ns)
 
 
 def list_targets(test: Test) -> dict[str, str]:

@@ -14,4 +14,4 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     info: int = 0
     faults: tuple[str, ...] = ()
     anomaly: str = ""
-    """In a run in windows, the first anomaly so far."""
+    """In a run that is judged while it lasts, the first anomaly so far."""

@@ -1,11 +1,13 @@
-"""One run of a test: opens its history, runs its phases, and keeps what was recorded even if they fail."""
+"""One run of a test: opens its history, runs its rounds, and keeps what was recorded even if they fail."""
 
 from __future__ import annotations
 
+import asyncio
 import traceback
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,12 +20,12 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.alarms import record_alarms
 from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
-from sunder.harness.core.windows import Windows
 from sunder.harness.core.world import RunningWorld, Support
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
@@ -43,7 +45,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Session:
-    """What one run of a test needs. All phases of the run share it."""
+    """What one run of a test needs. All rounds share it."""
 
     test: Test
     cluster: Cluster
@@ -58,8 +60,13 @@ class Session:
     nemesis: Nemesis
     metrics: samples.Writer | None
     progress: Callable[[Progress], None] | None
-    windows: Windows | None = None
-    """None unless the run is judged in windows."""
+    keys: Keys
+    follower: Follower | None = None
+    """The judge of a run that is judged while it lasts."""
+    stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
+    auditors: Iterator[int] = field(default_factory=count)
+    """The numbers for the names of auditors."""
     errors: list[str] = field(default_factory=list[str])
     """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     processes: list[Processes] = field(default_factory=list[Processes])
@@ -96,6 +103,22 @@ class Session:
             else connect(self.workload)
         )
 
+    def list_final_keys(self) -> list[str]:
+        """Returns the keys of this session's workload to read at the end."""
+        return self.keys.list_final(self.workload, chooses_keys=callable(self.cluster.client.load))
+
+    def report_progress(self) -> None:
+        if self.progress is not None:
+            progress = Progress(
+                phase=self.recorder.phase,
+                seconds=self.nemesis.planned_ns / 1e9,
+                total_seconds=self.test.time_seconds,
+                faults=tuple(self.nemesis.standing),
+                anomaly=self.follower.anomaly if self.follower else "",
+                **self.recorder.counts,
+            )
+            self.progress(progress)
+
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:
         """Starts the nodes, and stops them at the end. Records their metrics in between."""
@@ -120,11 +143,11 @@ class Session:
             self.cluster.streams.close()
             await self.world.stop()
 
-    def record(self, phases: Callable[[Session], Coroutine[Any, Any, None]]) -> Recorded:
-        """Runs the phases, and returns everything that was recorded. If an error ends them, the history so far is kept."""
+    def record(self, rounds: Callable[[Session], Coroutine[Any, Any, None]]) -> Recorded:
+        """Runs the rounds, and returns everything that was recorded. If an error ends them, the history so far is kept."""
         world, errors, is_partial = self.world, self.errors, False
         try:
-            world.run(phases(self))
+            world.run(rounds(self))
         except UsageError:  # a mistake of the user, such as in a client, so there is no run to judge
             raise
         except Exception as problem:
@@ -147,7 +170,7 @@ class Session:
             "run_id": summary.run_id,
         }
         return Recorded(
-            journal=b"" if self.windows else self.journal.bytes(),
+            journal=b"" if self.follower else self.journal.bytes(),
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             situations=dict(summary.situations),
@@ -179,7 +202,7 @@ def open_session(
 ) -> Session:
     """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults.
 
-    With a follower, the run has windows.
+    With a follower, the run is judged while it lasts.
     """
     test, world = cluster.test, cluster.world
     draw, planned = Draws(test.seed), plan_faults(test)
@@ -193,10 +216,9 @@ def open_session(
         header = msgspec.structs.replace(header, windows=True)
     journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
     recorder = Recorder(journal, world.now_ns)
-    windows = None
+    keys = Keys(test, is_followed=follower is not None)
+    journal.listener = keys.note
     if follower is not None:
-        windows = Windows(test, follower, world.now_ns)
-        journal.listener = windows.note
         follower.begin()
     world.report_to(recorder)
     inspector = cluster.database.inspector(cluster, recorder)
@@ -212,7 +234,8 @@ def open_session(
         nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
-        windows=windows,
+        keys=keys,
+        follower=follower,
     )
 
 

@@ -17,15 +17,13 @@ from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
 from sunder.harness.core.world import World
+from sunder.history.op import MAINTENANCE
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads import API, TEMPLATE
 from sunder.workloads.workload import Options, Workload
-
-SAME_KEYS_SECONDS_MAX = 30
-"""In a longer run, clients retire keys whose values keep growing."""
 
 
 class Script(Protocol):
@@ -68,14 +66,14 @@ class Test:
     """The obligations that shall not count, such as `fault:clock`."""
 
     time_seconds: float = 60.0
-    """How long clients send operations and faults strike."""
+    """How long clients send operations and faults strike. The checks between rounds, and a slow machine, add to this."""
     recovery_time_seconds: float = 30.0
     """How long the nodes may repair each other before the final reads."""
     nemesis_interval_seconds: float | None = None
     """The mean time between bursts of faults. By default, the database chooses it."""
-    watchful: bool = False
-    """Whether each burst of faults strikes as soon as clients are served again. The interval then only limits how long
-    faults last."""
+    rounds: int = 0
+    """The number of rounds into which `time_seconds` is divided. 1 is a classic Jepsen test, which examines the cluster only
+    at its end. With 0, most bursts of faults are a round of their own."""
     swarm: bool = False
     """Whether the seed chooses which kinds of faults are frequent, and which are left out."""
     creeping_rot: bool = False
@@ -104,8 +102,6 @@ class Test:
     """The maximum number of open files and sockets of a node."""
     latency_max_seconds: float | None = None
     """The maximum for the 99th percentile of the latency of a node's successful operations."""
-    windows: bool | None = None
-    """Whether keys retire every few seconds, and are judged during the run in bounded memory. By default, long runs do this."""
     fail_fast: bool = False
     """Whether the first anomaly ends the run. Containers then stay as they are, until `sunder reap` removes them."""
 
@@ -181,7 +177,6 @@ class Test:
             rate=self.rate,
             n=replicas,
             hold_seconds=self.hold_seconds,
-            retires_keys=self.time_seconds > SAME_KEYS_SECONDS_MAX,
             streams=streams,
             signatures=find_signatures(client) if self.workload.name == API.name else (),
             streams_deletes=streams and has_method(client, "delete"),
@@ -195,6 +190,22 @@ class Test:
     @property
     def time_ns(self) -> int:
         return int(self.time_seconds * 1e9)
+
+    @property
+    def can_have_rounds(self) -> bool:
+        """Whether the run can be divided into several rounds."""
+        return self.script is None and not self.creeping_rot and getattr(self.workload, "can_pause", True)
+
+    @property
+    def has_own_rounds(self) -> bool:
+        """Whether the bursts of faults decide where rounds end."""
+        return not self.rounds and self.can_have_rounds and bool({*self.families} - {MAINTENANCE})
+
+    @property
+    def interval_ns(self) -> int:
+        """The mean time between bursts of faults. Even a short run in rounds gets a few bursts."""
+        interval_ns = int((self.nemesis_interval_seconds or self.database.nemesis_interval_seconds) * 1e9)
+        return min(interval_ns, self.time_ns // 2) if self.has_own_rounds else interval_ns
 
     @property
     def recovery_ns(self) -> int:

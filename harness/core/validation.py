@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import OF_EVERY_SYSTEM
 from sunder.harness.common.errors import refuse_unknown
-from sunder.harness.core import guarantees, windows
+from sunder.harness.core import following, guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
@@ -30,7 +30,9 @@ def find_problems(test: Test) -> Iterator[str]:
     yield from test.world.problems(test)
     yield from _of_faults(test)
     yield from _of_limits(test)
-    yield from windows.find_problems(test)
+    if test.rounds > 1 and not test.can_have_rounds:
+        yield "this run is one round: leave out --rounds; a written schedule can end a round with the step `settle`"
+    yield from following.find_problems(test)
 
 
 def _of_workload(test: Test) -> Iterator[str]:
@@ -111,8 +113,6 @@ def _of_faults(test: Test) -> Iterator[str]:
     if MAINTENANCE in families and not database.knows_leader():
         for name in [name for name, each in database.list_maintenance().items() if each.target]:
             yield f"the maintenance operation {name} needs to know the leader: add a method `leader` to the client"
-    if test.watchful and (test.script is not None or test.creeping_rot or test.reseed):
-        yield "a watchful nemesis chooses the times of its faults: leave out --faults, --creeping-rot and --reseed, or --pace"
     if {BACKUP, "membership"} <= families and not database.defines("join"):
         yield "a backup cannot be restored after spare nodes have joined: remove `backup` or `membership`"
     if world.finds_running_nodes(database) or not database.isolated:

@@ -25,7 +25,7 @@ from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import Action, Evidence, Quiesce, tag_of
+from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, tag_of
 from sunder.nemeses.membership import RingFault
 
 if TYPE_CHECKING:
@@ -448,7 +448,7 @@ class Unsupported(Exception):
     """The fault cannot be injected. The message says what to do."""
 
 
-def by_others(fault: DatabaseFault | Quiesce) -> Unsupported:
+def by_others(fault: DatabaseFault | Quiesce | Settle) -> Unsupported:
     """Returns the error for faults that no world can inject.
 
     Because `fault` accepts only these types, the type checker reports any world that forgets to handle another fault.

@@ -20,6 +20,7 @@ from sunder.harness.judging import verdicts
 from sunder.harness.judging.verdicts import Judged
 from sunder.harness.judging.windows import WindowJudge
 from sunder.history.history import History
+from sunder.history.op import Header
 from sunder.history.stream import JournalStream
 
 POLL_S = 0.05
@@ -39,7 +40,10 @@ class Follower:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._pid = 0
-        self._anomaly = ""
+        self.anomaly = ""
+        """The first anomaly that `find_anomaly` has found, in one sentence."""
+        self.latest = History(Header(), ())
+        """The last windows."""
         self._turn = threading.Lock()
 
     def start(self) -> None:
@@ -67,15 +71,15 @@ class Follower:
             self._ask("advance")
         while self._pipe.poll():
             self._receive()
-        return self._anomaly
+        return self.anomaly
 
     def list_unsettled(self) -> list[str]:
         """Waits, and returns the keys that need final reads."""
         return self._ask("list_unsettled")
 
-    def recall_latest(self) -> History:
-        """Waits, and returns the last windows."""
-        return self._ask("recall_latest")
+    def recall_latest(self) -> None:
+        """Waits, and sets `latest`."""
+        self.latest = self._ask("recall_latest")
 
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
         """Waits, and returns the verdict on the whole file."""
@@ -110,7 +114,7 @@ class Follower:
         if kind == ERROR:
             raise JudgeFailed(text)
         if kind == ANOMALY:
-            self._anomaly = self._anomaly or text
+            self.anomaly = self.anomaly or text
         return kind, text, value
 
 

@@ -1,6 +1,6 @@
 """Judges a long run in bounded memory, one window at a time. `sunder run` and `sunder check` both use it.
 
-Each window has its own keys (workloads/windows.py), so the ordinary checkers can judge it alone. When the clients have
+A window is the history of one generation of keys (workloads/keys.py), so the ordinary checkers can judge it alone. When the clients have
 left a window, an auditor reads its keys, and the history says so. Then the window is judged, and its events are dropped.
 Only their place in the file and a hash of each last answer remain.
 
@@ -36,10 +36,10 @@ from sunder.harness.judging.outline import Outline
 from sunder.harness.judging.verdicts import Judged
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Operation, match_events, pair_events
-from sunder.history.op import NEMESIS, PROBE, Header, Op, Process
+from sunder.history.op import AUDITED, NEMESIS, PROBE, Header, Op, Process, is_auditor
 from sunder.history.stored import without_gc
 from sunder.history.stream import JournalStream
-from sunder.workloads.windows import AUDITED, is_auditor, list_keys, window_of
+from sunder.workloads.keys import generation_of, list_keys
 
 WITHOUT_FINAL_READS = frozenset(
     {"linearizability", "sequential", "causal", "sessions", "staleness", "siblings"}
@@ -79,7 +79,7 @@ OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
 HARNESS = (NEMESIS, PROBE)
 
 NO_WINDOW = -1
-"""The window of all other keys, such as the one that clients use after the heal."""
+"""The window of the lasting keys, and of the one that clients use after the heal."""
 
 
 def can_judge_windows(checker: str) -> bool:
@@ -440,7 +440,7 @@ def judge_windows(
 
 
 def _find_window(invocation: Op) -> int:
-    number = window_of(invocation.key if invocation.f != "txn" else next(list_keys(invocation), None))
+    number = generation_of(invocation.key if invocation.f != "txn" else next(list_keys(invocation), None))
     return NO_WINDOW if number is None else number
 
 

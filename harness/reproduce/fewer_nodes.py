@@ -32,7 +32,7 @@ def shrink(settings: Settings, shrunk: Shrunk, until: float) -> tuple[Settings, 
     ):
         return settings, shrunk
     families = tuple(name for name in settings.nemesis if name in families_in(shrunk.schedule.faults))
-    needed_only = replace(settings, nemesis=families, faults=None, pace=None)
+    needed_only = replace(settings, nemesis=families, faults=None)
     sizes = list_choices(replace(needed_only, vary=("nodes",))).get("nodes", ())
     times = 1 if test.world.deterministic else confidence.attempts_needed(shrunk.rate.likely)
     for count in sorted({*sizes} & {*range(settings.nodes)}):

@@ -17,7 +17,7 @@ from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.judging import failure_names, resource_limits
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.planted_bugs import apply
@@ -93,7 +93,7 @@ def _run(
         with scratch.folder("replay") if evidence else nullcontext() as folder, watch() as progress:
             for file in evidence:
                 shutil.copy(file, str(folder))
-            return runner.run(test, folder=folder, progress=progress)
+            return execution.run(test, folder=folder, progress=progress)
     recording = Recording.begin(settings, repeats="replay")
     for file in evidence:
         shutil.copy(file, recording.folder)

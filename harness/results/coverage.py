@@ -7,8 +7,8 @@ from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict
 from sunder.harness.common.errors import duration_seconds
-from sunder.history.history import History, Malformed
-from sunder.history.op import SHARED_PROCESS
+from sunder.history.history import History, Malformed, Operation
+from sunder.history.op import SETTLE, SHARED_PROCESS
 
 
 def list_unproved(
@@ -52,7 +52,9 @@ def in_words(history: History, obligations: Sequence[Obligation], verdicts: Sequ
 def _faults(history: History) -> str:
     asked = [op for op in history.nemesis if op.parent is None and not op.invoke.meta.get("heal")]
     planned = len(asked) + len(faults_not_injected(history))
-    return f"{sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected" if planned else ""
+    rounds = sum(op.f == SETTLE for op in history.nemesis)
+    injected = f"{sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected"
+    return f"{injected}{f' in {rounds:,} settled rounds' * (rounds > 1)}" if planned else ""
 
 
 def _load(history: History, verdicts: Sequence[Verdict]) -> str:
@@ -67,8 +69,18 @@ def _load(history: History, verdicts: Sequence[Verdict]) -> str:
     )
     if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""
+    if settles := [op for op in history.nemesis if op.f == SETTLE and op.complete is not None]:
+        # Rounds make a run longer. Its clients rest between them, unless it is a soak.
+        rested_ns = sum(op.end_ns - op.invoke.time for op in settles if not _has_clients(history, op))
+        seconds = max(0.001, (history.event(history.phases["heal"]).time - rested_ns) / 1e9)
     limits = (f"; one core, because {op.value}" for op in history.select_observations(SHARED_PROCESS)[:1])
     return f"{_number(sent / seconds)} operations a second sent ({planned}{''.join(limits)})"
+
+
+def _has_clients(history: History, step: Operation) -> bool:
+    return any(
+        isinstance(e.process, int) and e.type == "invoke" for e in history.between(step.index, step.end)
+    )
 
 
 def _number(rate: float) -> str:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.judging import run_files, verdicts
@@ -46,9 +46,9 @@ def run_in_folder(
     """
     try:
         with watch() as progress:
-            result = runner.run(test, folder=recording.folder, progress=progress)
+            result = execution.run(test, folder=recording.folder, progress=progress)
     except KeyboardInterrupt as stop:
-        judged = stop.judged if isinstance(stop, runner.Stopped) else None
+        judged = stop.judged if isinstance(stop, execution.Stopped) else None
         raise Interrupted(_save_interrupted(recording, judged)) from None
     except Exception as problem:
         if (recording.folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):

@@ -26,7 +26,7 @@ import redis
 import sunder
 from sunder.harness.judging import run_files
 from sunder.history.stream import JournalStream
-from sunder.workloads.windows import window_of
+from sunder.workloads.keys import generation_of
 
 MEMORY_MB_MAX, GROWTH_MAX, VERDICT_SECONDS_MAX = 500, 1.2, 10
 
@@ -46,7 +46,7 @@ class Losses:
         share = (time.monotonic() - self.began) / self.seconds
         if share < 1 / 3:
             self.early.add(key)
-        if "write" not in self.planted and (window_of(key) or 0) >= 5 and db.delete(key):
+        if "write" not in self.planted and (generation_of(key) or 0) >= 5 and db.delete(key):
             self.note("write", [key])
         if "old keys" not in self.planted and share > 1:
             old = random.sample(sorted(self.early - {*self.planted["write"]}), max(1, len(self.early) // 100))

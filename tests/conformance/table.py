@@ -17,6 +17,7 @@ TESTED = tuple(world for world in WORLDS if world not in ("vm", "kubernetes"))
 
 OTHERS = (
     "quiesce",
+    "settle",
     "pause-clients",
     "kill-clients",
     "resume-clients",

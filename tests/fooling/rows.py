@@ -74,7 +74,7 @@ LIMITS = "--memory-max 150MB --disk-max 100MB --files-max 150"
 DATA = "linearizability|lost_writes"
 ANYWHERE = {"clients": ("anywhere",)}
 BACKUP = {"backup": ("backup",)}
-WINDOWS = "--windows on"
+WINDOWS = "--fail-fast"
 PLAIN = {**ANYWHERE, **dict.fromkeys(("properties", "backup", "preload", "earlier", "waiver"), ("no",))}
 
 VARIANTS = {

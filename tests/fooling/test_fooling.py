@@ -74,9 +74,13 @@ def run(row: Row, folder: Path, more: str = "") -> dict:
     (folder / "faults.yaml").write_text("".join(f"- {{{fault}}}\n" for fault in faults))
     flags = [SMALL, "--faults faults.yaml" if faults else "--nemesis none", variant.flags]
     flags += [f"--option defect={name}", *(part.flags for part in parts), more]
-    return sunder(
-        folder, "run", "--client", "client.py", "--plugin", "own_faults.py", *" ".join(flags).split()
-    )
+    words = ["run", "--client", "client.py", "--plugin", "own_faults.py", *" ".join(flags).split()]
+    ran = sunder(folder, *words)
+    if "--fail-fast" in variant.flags:  # it keeps the containers of an invalid run
+        environment = json.loads((folder / ran["path"] / "environment.json").read_text())
+        with open_engine() as client:
+            reap_containers(client, run=environment.get("run_id") or "none")
+    return ran
 
 
 def assert_not_fooled(name: str, ended: dict) -> None:

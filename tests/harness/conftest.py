@@ -17,7 +17,7 @@ from sunder.harness.campaign import scheduler
 from sunder.harness.cli.main import call
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.core.test import Test
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.result import Result
@@ -39,7 +39,7 @@ def fake(alone: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     def run(test: Test, **more: Any) -> Result:
         return fake_runner.run(make_settings(test), test.schedule, **more)
 
-    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(execution, "run", run)
     monkeypatch.setattr(determinism, "confirm_failure", lambda _test, result: result)  # it would run for real
     monkeypatch.setattr(verdicts, "judge", fake_runner.judge)
     return fake_runner

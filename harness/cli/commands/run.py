@@ -28,9 +28,9 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
+from sunder.harness.core.following import describe_judging
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.progress import Progress
-from sunder.harness.core.windows import describe_judging
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -43,8 +43,8 @@ from sunder.harness.results.wording import count
 from sunder.history.history import History
 
 GROUPS = {
-    "What to test": "system options client plugin_names workload checkers waive windows fail_fast vary preset mutant",
-    "Faults": "nemesis pace nemesis_interval faults swarm creeping_rot unrestricted",
+    "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset mutant",
+    "Faults": "nemesis rounds nemesis_interval faults swarm creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",

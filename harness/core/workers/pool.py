@@ -44,7 +44,6 @@ from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator,
 from sunder.history.op import NO_CONNECTION, Op
 from sunder.workloads import API, BUILT_IN_WORKLOADS, TEMPLATE, WATCH
 from sunder.workloads.several import parts_of
-from sunder.workloads.windows import in_window
 
 RATE_MIN = 2_000
 """From this rate on, clients run in processes. One process cannot send much more."""
@@ -129,18 +128,16 @@ class _Worker:
 class Pool:
     """The workers of a run. Call `start`, let the interpreter run `hand_out(...)`, then call `finish`, and always `close`.
 
-    `window` returns the window whose keys new operations use, if the run has windows. All invocations of one window
-    come before those of the next. No operations begin while `is_held` returns True.
+    No operations begin while `is_held` returns True.
     """
 
     def __init__(
         self,
         session: Session,
         launcher: WorkerLauncher,
-        window: Callable[[], int | None] = lambda: None,
         is_held: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._session, self._launcher, self._find_window, self._is_held = session, launcher, window, is_held
+        self._session, self._launcher, self._is_held = session, launcher, is_held
         self._recorder, self._now_ns = session.recorder, session.world.now_ns
         self._workers = [_Worker(number) for number in range(session.test.concurrency)]
         self._decode = msgspec.json.Decoder(Op).decode_lines
@@ -154,7 +151,6 @@ class Pool:
         self._operations: Generator = any_of()
         self._generator_ns = self._asked = 0
         """The time and the count that the generator has last seen."""
-        self._window: int | None = None
         self._waiting = 0
         """The number of tickets that were sent, and whose invocations have not been read."""
         self._invoked = 0
@@ -227,18 +223,12 @@ class Pool:
         if self._invoked >= BATCH or ctx.time >= self._measured_ns + FEED_NS_MAX:
             self._gap_ns = max(1, (ctx.time - self._measured_ns) // max(1, self._invoked))
             self._measured_ns, self._invoked = ctx.time, 0
-        window, is_held = self._find_window(), self._is_held()
+        is_held = self._is_held()
         if ctx.time > self._invoked_ns + STALE_NS:
             self._take_back()
             self._waiting, self._invoked_ns = 0, ctx.time
-        if is_held or window != self._window:
+        if is_held:
             self._take_back()
-        if not self._waiting:
-            self._window = window
-        if (
-            window != self._window
-        ):  # a worker has taken a ticket of the old window, and has not invoked it yet
-            return Pending(ctx.time + FEED_NS_MIN, steady=True), self
         if not is_held and not self._send_tickets(ctx, max(2 * len(self._workers), AHEAD_NS // self._gap_ns)):
             return None
         return Pending(ctx.time + min(max(FEED_NS_MIN, BATCH * self._gap_ns), FEED_NS_MAX), steady=True), self
@@ -254,9 +244,7 @@ class Pool:
             ask, rest = step
             if isinstance(ask, Ask):
                 try:
-                    self._sending.send(
-                        self._encode(ask if self._window is None else in_window(ask, self._window))
-                    )
+                    self._sending.send(self._encode(ask))
                 except BlockingIOError:
                     break
                 self._waiting += 1

@@ -15,7 +15,7 @@ from sunder.history.op import PROBE, Op
 from sunder.history.recorder import Recorder
 
 AIM = "aim"
-"""The caller that looks up which nodes to hit with a fault. Its requests are not in the history."""
+"""The caller that looks up which nodes to hit with a fault, and that times the convergence. Its requests are not in the history."""
 
 LOOK_EVERY_NS = 250_000_000
 
@@ -32,7 +32,7 @@ class DynamoInspector(Inspector):
         self._world = cluster.world
         self._options = struct_of(DynamoOptions, cluster.database.chosen)
         self._probes = self._open_probes(PROBE)
-        self._aiming = self._open_probes(AIM)
+        self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
         self._ranges: dict[str, list[str]] = {}
         """The home replicas of each token range, when the digests were last compared."""
 
@@ -81,6 +81,14 @@ class DynamoInspector(Inspector):
                 ranges = "unknown" if differing is None else sorted(differing)
                 return {"hints": sorted(with_hints), "ranges": ranges}
             await self._world.sleep(LOOK_EVERY_NS)
+
+    async def find_differences(self) -> set[str] | None:
+        try:
+            ranges = await next(iter(self._comparing.values())).ranges()
+            digests = {node: await probe.digest() for node, probe in self._comparing.items()}
+        except (Refused, Silence):
+            return None
+        return _select_differing(ranges, digests)
 
     async def is_settled(self) -> bool:
         """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""
@@ -158,4 +166,8 @@ class DynamoInspector(Inspector):
         digests = {node: await self._ask(self._probes[node], "digest") for node in self._probes}
         if any(digest is None for digest in digests.values()):
             return None
-        return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}
+        return _select_differing(ranges, digests)
+
+
+def _select_differing(ranges: Mapping[str, Sequence[str]], digests: Mapping[str, Any]) -> set[str]:
+    return {r for r, homes in ranges.items() if len({digests[home].get(r) for home in homes}) > 1}

@@ -1,11 +1,12 @@
-"""Says and draws how long the replicas needed to agree after the last heal, as the checker `convergence` measured it."""
+"""Says and draws how long the replicas needed to agree after each round, as the checker `convergence` measured it."""
 
 import math
-from collections.abc import Iterable
+import statistics
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.checkers.verdict import Verdict
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
@@ -27,7 +28,9 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
         found.seconds or 0,
         found.watched_seconds,
         found.limit_seconds or 0,
+        found.differed_seconds,
         *(x for point in found.curve for x in point),
+        *(x or 0 for each in found.rounds for x in (each.round, each.lower, each.upper, each.siblings)),
     )
     return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
 
@@ -37,21 +40,100 @@ def in_words(time: Agreement) -> str:
 
     >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)))
     >>> in_words(time)
-    'within 2.5 s of the last heal'
+    'within 2.5 s of the last heal, but not before 2 s'
     >>> in_words(msgspec.structs.replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
     'not within 3 s of the last heal: 4 of the keys still differed (limit: 1 s)'
+    >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper) for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
+    >>> in_words(msgspec.structs.replace(time, rounds=tuple(rounds)))
+    'within 2.5 s of the last heal, but not before 2 s, in the slowest of 3 rounds (median: 300 ms)'
     """
-    limit = "" if time.limit_seconds is None else f" (limit: {_text(time.limit_seconds)})"
+    notes = [] if time.limit_seconds is None else [f"limit: {_text(time.limit_seconds)}"]
+    uppers = [each.upper for each in time.rounds if each.upper is not None]
+    left, watched, since = time.curve[-1][1], _text(time.watched_seconds), f"of the last {time.after}"
     if time.seconds is not None:
-        return f"within {_text(time.seconds)} of the last heal{limit}"
-    left, watched = time.curve[-1][1], _text(time.watched_seconds)
-    if not left:
-        return f"not confirmed within {watched} of the last heal{limit}"
-    return f"not within {watched} of the last heal: {left:,} of the {time.unit} still differed{limit}"
+        said = f"within {_text(time.seconds)} {since}"
+        said += f", but not before {_text(time.differed_seconds)}" if time.differed_seconds else ""
+        if len(uppers) > 1:
+            said += f", in the slowest of {len(time.rounds):,} rounds"
+            notes.insert(0, f"median: {_text(statistics.median(uppers))}")
+    else:
+        said = f"not within {watched} {since}: {left:,} of the {time.unit} still differed"
+        said = said if left else f"not confirmed within {watched} {since}"
+        notes += [f"they agreed after {len(uppers):,} of {len(time.rounds):,} rounds"] * (
+            len(time.rounds) > 1
+        )
+    return f"{said} ({'; '.join(notes)})" if notes else said
 
 
 def chart(time: Agreement) -> Markup:
-    """Draws how many keys or token ranges differed at each time after the last heal."""
+    """Draws the time of each round, and how the differences shrank after the slowest one."""
+    return join(
+        heading("Convergence", f"replicas agreed {in_words(time)}"),
+        draw_rounds(time.rounds, time.limit_seconds) if len(time.rounds) > 1 else None,
+        _draw_curve(time),
+    )
+
+
+def draw_rounds(rounds: Sequence[Bounds], limit_seconds: float | None) -> Markup:
+    """Draws a bar for each round. It is dark up to the lower bound, and light up to the upper one."""
+    most = max(0.001, limit_seconds or 0, *(each.upper or each.lower for each in rounds))
+    step = (RIGHT - LEFT) / len(rounds)
+    width = round(max(0.5, min(24, step * 0.7)), 1)
+
+    def y(seconds: float) -> float:
+        return round(BOTTOM - (BOTTOM - TOP) * seconds / most, 1)
+
+    def bar(at: int, each: Bounds) -> Markup:
+        x, top = round(LEFT + step * (at + 0.5) - width / 2, 1), min(y(each.upper or each.lower), BOTTOM - 1)
+        said = f"not within {_text(each.lower)}"
+        if each.upper is not None:
+            said = f"between {_text(each.lower)} and {_text(each.upper)}"
+        said += "" if each.siblings is None else f"; keys with siblings: {each.siblings:,}"
+        is_late = each.upper is None or each.lower > (limit_seconds or math.inf)
+        return el(
+            "g",
+            el("title", f"Round {each.round}: {said}"),
+            el("path", d=f"M{x} {BOTTOM}V{top}h{width}V{BOTTOM}Z", class_="upper"),
+            el(
+                "path",
+                d=f"M{x} {BOTTOM}V{y(each.lower)}h{width}V{BOTTOM}Z",
+                class_="late" if is_late else "lower",
+            ),
+        )
+
+    limit = (
+        ()
+        if limit_seconds is None
+        else (
+            el("path", d=f"M{LEFT} {y(limit_seconds)}H{RIGHT}", class_="limit"),
+            el("text", "limit", x=RIGHT + 4, y=y(limit_seconds) + 4),
+        )
+    )
+    left = [each.siblings for each in rounds if each.siblings is not None]
+    siblings = f"; up to {max(left):,} keys had siblings afterwards" if any(left) else ""
+    return picture(
+        WIDTH,
+        HEIGHT,
+        "The convergence time of each round",
+        el(
+            "text",
+            f"each round: dark while replicas differed, light until they were seen to agree{siblings}",
+            x=LEFT,
+            y=12,
+        ),
+        *(bar(at, each) for at, each in enumerate(rounds)),
+        el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
+        el("text", _text(most), x=LEFT - 6, y=TOP + 4, text_anchor="end"),
+        el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
+        el("text", f"round {rounds[0].round:,}", x=LEFT, y=BOTTOM + 18),
+        el("text", f"round {rounds[-1].round:,}", x=RIGHT, y=BOTTOM + 18, text_anchor="end"),
+        *limit,
+        kind="agreement",
+    )
+
+
+def _draw_curve(time: Agreement) -> Markup:
+    """Draws how many keys or token ranges differed at each time."""
     end = max(time.watched_seconds, time.limit_seconds or 0, 0.001)
     most = max(1, *(count for _, count in time.curve))
 
@@ -67,7 +149,7 @@ def chart(time: Agreement) -> Markup:
 
     steps = "".join(f"H{x(seconds)}V{y(count)}" for seconds, count in time.curve)
     title = f"Replicas agreed {in_words(time)}"
-    drawn = picture(
+    return picture(
         WIDTH,
         HEIGHT,
         title,
@@ -75,14 +157,18 @@ def chart(time: Agreement) -> Markup:
         el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
         el("text", f"{most:,}", x=LEFT - 6, y=TOP + 4, text_anchor="end"),
         el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
-        el("text", "last heal", x=LEFT, y=BOTTOM + 18, text_anchor="middle"),
+        el("text", f"last {time.after}", x=LEFT, y=BOTTOM + 18, text_anchor="middle"),
+        el(
+            "text",
+            f"{time.unit} that differ between replicas",
+            x=WIDTH // 2,
+            y=BOTTOM + 18,
+            text_anchor="middle",
+        ),
         el("text", _text(end), x=RIGHT, y=BOTTOM + 18, text_anchor="middle"),
         None if time.seconds is None else mark(time.seconds, "agreed", TOP + 40, "axis"),
         None if time.limit_seconds is None else mark(time.limit_seconds, "limit", TOP - 8, "limit"),
         kind="agreement",
-    )
-    return join(
-        heading("Convergence", f"{time.unit} that differ between replicas; agreed {in_words(time)}"), drawn
     )
 
 

@@ -12,7 +12,7 @@ from sunder.checkers.witness.subhistory import Source
 from sunder.harness.results.report import client_operations, selection
 from sunder.harness.results.report.charts import fault_spans
 from sunder.history.history import NEVER, History, Malformed, Operation
-from sunder.history.op import NEMESIS, PROBE
+from sunder.history.op import NEMESIS, PROBE, SETTLE
 from sunder.history.timeline import Timeline
 
 PAD_NS = 400_000_000
@@ -104,10 +104,18 @@ class RunData:
 
     @property
     def phases(self) -> list[tuple[str, int, int]]:
-        """The name of each phase, and its start and end in microseconds. Histories of other tools have no phases."""
+        """The name of each phase, and its start and end in microseconds. The end of each round counts as a phase.
+
+        Histories of other tools have no phases.
+        """
         begun = [(name, self.history.event(line).time // 1_000) for name, line in self.history.phases.items()]
         ends = [*(at for _, at in begun[1:]), self.last_ns // 1_000]
-        return [(name, at, end) for (name, at), end in zip(begun, ends, strict=False)]
+        settles = [
+            (SETTLE, op.invoke.time // 1_000, op.end_ns // 1_000)
+            for op in (self.history.nemesis if begun else ())
+            if op.f == SETTLE and op.complete is not None
+        ]
+        return [*((name, at, end) for (name, at), end in zip(begun, ends, strict=False)), *settles]
 
     @property
     def span_us(self) -> tuple[int, int]:

@@ -28,6 +28,7 @@ from sunder.history.generator import NEVER
 
 POLL_S = 0.01
 POLL_S_MAX = 0.2
+POLL_SHARE = 0.05
 LOG_S = 300.0
 """The maximum time to copy a log."""
 PART_BYTES = 4 << 20
@@ -618,7 +619,7 @@ class RunningNode:
 
         Returns False if it is not ready in time, or if the process exits.
         """
-        pause_s = POLL_S
+        began = time.monotonic()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(limit_s):
                 while True:
@@ -627,8 +628,8 @@ class RunningNode:
                         return True
                     if await self.state() == "dead":
                         return False
-                    await asyncio.sleep(pause_s)
-                    pause_s = min(pause_s * 1.5, POLL_S_MAX)
+                    # The convergence time after a restart begins here, so this must not be much too late.
+                    await asyncio.sleep(min(max(POLL_S, (time.monotonic() - began) * POLL_SHARE), POLL_S_MAX))
         return False
 
     async def recovers(self) -> str:

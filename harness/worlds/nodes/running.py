@@ -45,7 +45,7 @@ from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
-from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce
+from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce, Settle
 from sunder.nemeses.point import PointFault, PowerLossAtPoint
 from sunder.nemeses.process import Kill, PowerLoss, ProcessFault, Restart
 from sunder.nemeses.target import nodes_in
@@ -453,7 +453,7 @@ class NodesWorld:
                 return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
             if isinstance(fault, ProcessFault):
                 return await self._processes.inject(fault, until_ns)
-            if isinstance(fault, DatabaseFault | Quiesce):
+            if isinstance(fault, DatabaseFault | Quiesce | Settle):
                 raise by_others(fault)
             assert set(nodes_in(fault)) <= self._nodes.keys(), fault
             if isinstance(fault, PointFault):

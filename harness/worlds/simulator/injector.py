@@ -112,7 +112,7 @@ class FaultInjector:
             # Do not report the number of lost writes here, because the restart after the power loss reports it.
             return replace(seen, fired=None) if isinstance(fault, faults.PowerLoss) else seen
         assert not isinstance(fault, ClientFault | ClientLinkFault), fault
-        if isinstance(fault, DatabaseFault | faults.Quiesce):
+        if isinstance(fault, DatabaseFault | faults.Quiesce | faults.Settle):
             raise by_others(fault)
         match fault:
             case faults.Partition() | faults.HealPartition():

@@ -29,7 +29,7 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.plan import Seeds
 from sunder.harness.core.progress import Progress
-from sunder.harness.core.runner import run_phases
+from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.test import Test
 from sunder.harness.worlds import vm
@@ -124,7 +124,7 @@ def main() -> None:
             # The nodes were started with only those settings that the saved machine depends on.
             test = build_test(request.settings, schedule, lean=request.lean)
             cluster.database.test = replace(test, world=inside)
-            recorded = open_session(cluster, folder, tell, seeds(request)).record(run_phases)
+            recorded = open_session(cluster, folder, tell, seeds(request)).record(run_rounds)
         except (UsageError, MachineProblem) as problem:
             answer = str(problem)
         else:

@@ -252,7 +252,7 @@ def test_a_worker_that_hangs_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_job_in_the_emulated_machine_has_time_to_build_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", -2.0)
+    monkeypatch.setattr(jobs_of, "GRACE_SECONDS", -1.0 - jobs_of.SLOWDOWN_MAX)
     late, built = (
         jobs(1, time="1s", recovery_time="1s", world=world, system="etcd") for world in ("docker", "vm")
     )

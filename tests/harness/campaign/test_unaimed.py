@@ -158,7 +158,7 @@ def test_each_operation_of_a_schedule_must_begin(run: Any, second: dict[str, str
 
 
 def test_kills_are_aimed_at_maintenance_on_the_same_node(run: Any) -> None:
-    actions = list_actions(run(nemesis="kill,maintenance", nodes=3, time="40s", pace="watchful"))
+    actions = list_actions(run(nemesis="kill,maintenance", nodes=3, time="40s"))
     aimed = [
         dict(first.value["values"])["awaited"]
         for first, then in pairwise(actions)
@@ -184,8 +184,8 @@ def test_a_fault_at_a_point_is_aimed_at_an_operation_that_repeats() -> None:
     assert any("repeated" in first and "point" in then for first, then in pairwise(lines)), lines
 
 
-def test_each_watchful_run_leaves_out_other_operations() -> None:
-    words = ["run", "--system", "etcd", "--nemesis", "maintenance", "--pace", "watchful", "--dry-run"]
+def test_each_run_in_rounds_leaves_out_other_operations() -> None:
+    words = ["run", "--system", "etcd", "--nemesis", "kill,maintenance", "--dry-run"]
     plans = [printed([*words, "--seed", str(seed)]).out for seed in range(8)]
     uses = [sum(name in plan for plan in plans) for name in Etcd.list_maintenance()]
     assert 0 < min(uses) < len(plans)
@@ -203,12 +203,12 @@ def test_a_database_without_maintenance_says_how_to_add_it() -> None:
     assert "@sunder.maintenance" in refused(["run", "--nemesis", "maintenance"])
 
 
-# The watchful nemesis
+# Rounds wait for service
 
 
 @pytest.mark.parametrize("warm_up_ms", [0, 4000])
-def test_a_watchful_nemesis_strikes_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
-    result = run(nemesis="power", pace="watchful", time="30s", options={"warm_up_ms": warm_up_ms})
+def test_a_round_strikes_soon_after_clients_are_served(run: Any, warm_up_ms: int) -> None:
+    result = run(nemesis="power", time="30s", options={"warm_up_ms": warm_up_ms})
     actions = list_actions(result)
     gaps = [(b.time - a.time) / 1e9 for a, b in pairwise(actions) if (a.f, b.f) == ("restart", "power-loss")]
     assert len(gaps) >= 2
@@ -217,21 +217,21 @@ def test_a_watchful_nemesis_strikes_soon_after_clients_are_served(run: Any, warm
     assert sunder.replay(result).history.events[-1].time == result.history.events[-1].time
 
 
-def test_a_watchful_nemesis_does_not_wait_for_a_rate_that_the_database_cannot_reach() -> None:
+def test_a_round_does_not_wait_for_a_rate_that_the_database_cannot_reach() -> None:
     slow = {"workload": "lock", "hold": "5s", "concurrency": 3, "rate": 300}
-    result = sunder.run(nemesis="kill", pace="watchful", time="12s", seed=1, **slow)
+    result = sunder.run(nemesis="kill", time="12s", seed=1, **slow)
     assert result.history.nemesis[0].invoke.time < 6_000_000_000
 
 
-def test_a_watchful_run_goes_on_until_each_family_has_struck(run: Any) -> None:
-    slow = {"pace": "watchful", "options": {"warm_up_ms": 8000}, "nemesis_interval": "1s"}
-    actions = list_actions(run(nemesis="power,kill,pause", time="12s", **slow))
+def test_a_run_goes_on_until_each_family_has_struck(run: Any) -> None:
+    actions = list_actions(run(nemesis="power,kill,pause", time="1s", options={"warm_up_ms": 8000}))
     firsts = [min(each.time for each in actions if each.f == f) for f in ("power-loss", "kill", "pause")]
-    assert max(firsts) > 12_000_000_000
+    assert max(firsts) > 4_000_000_000
 
 
 def test_nodes_die_in_stages_and_come_back_one_by_one(run: Any) -> None:
-    actions = list_actions(run(nemesis="kill", pace="watchful", nodes=3, time="60s", rate=20))
+    actions = list_actions(run(nemesis="kill", nodes=3, time="120s", rate=20))
+    actions = [each for each in actions if each.f != "settle"]
     steps = [(each.f, len(each.value["nodes"])) for each in actions]
     stages = [("kill", 1), ("kill", 2), ("restart", 1), ("restart", 1), ("restart", 2)]
     starts = [i for i in range(len(steps)) if steps[i : i + 5] == stages]
@@ -281,7 +281,7 @@ def test_the_printed_command_names_what_the_seed_has_chosen(tmp_path: Path) -> N
         str(tmp_path),
     ]
     repeat = next(line for line in command(words)[1].splitlines() if line.startswith("repeat"))
-    assert "--pace watchful" in repeat and "all" not in repeat.split() and "--vary" not in repeat
+    assert "all" not in repeat.split() and "--vary" not in repeat
 
 
 def test_an_unknown_setting_cannot_vary() -> None:

@@ -39,6 +39,7 @@ def drawn(number: int) -> dict[str, Any]:
         "keys": r.choice([1, 3, 8, 30, 100]),
         "rate": r.choice([30, 50, 100, 200, 300]),
         "swarm": r.random() < 0.3,
+        "rounds": (0, 0, 1, 3)[number % 4],
         "spares": r.choice([1, 2, 3]) if "membership" in families else 0,
         "seed": r.randrange(2**31),
     }
@@ -110,5 +111,7 @@ def test_a_slow_disk_that_was_just_mended_explains_failures_of_its_own_node() ->
         "reap_after": "1s",
         "reconcile.DIRECT_MAX": 0,
     }
-    outcome = run_settings(resolve({**said, "rate": 200, "seed": 1755154148, "options": options}))
+    outcome = run_settings(
+        resolve({**said, "rate": 200, "rounds": 1, "seed": 1755154148, "options": options})
+    )
     assert outcome.verdict is not Valid.INVALID, outcome.message

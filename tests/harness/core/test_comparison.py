@@ -16,8 +16,9 @@ from sunder.checkers.registry import check_all
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.phases.final_reads import read_final_state
-from sunder.harness.core.phases.recovery import recover
+from sunder.harness.core.rounds.final_reads import read_final_state
+from sunder.harness.core.rounds.recovery import recover
+from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
 from sunder.history.journal import MemoryJournal, read_journal
@@ -84,7 +85,7 @@ def ended(
                 recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).complete_as("ok", value)
             )
         recorder.begin("recovery")
-        await recover(session)
+        await recover(session, Stopwatch(session, 1, 0))
         recorder.begin("final")
         await read_final_state(session, "")
 
@@ -103,7 +104,7 @@ def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -
     time = agreement.read_agreement(found.values())
     assert time is not None
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
-    assert agreement.in_words(time).endswith("of the last heal (limit: 10 s)")
+    assert agreement.in_words(time).endswith("(limit: 10 s)")
     assert 'class="limit"' in agreement.chart(time)
 
 
@@ -111,7 +112,9 @@ def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
     found = ended(behind_until(14), WEAK)
     assert found["lost_writes"].valid is Valid.VALID
     assert found["convergence"].fails
-    assert "must agree within 10 s of the last heal, but agreed only after 14." in found["convergence"].reason
+    assert (
+        "must agree within 10 s of the last write, but agreed only after 14." in found["convergence"].reason
+    )
     assert "n2 still differed from the other nodes on 1 of 1 keys" in found["convergence"].reason
 
 

@@ -12,7 +12,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.registry import run_checker
 from sunder.harness.core import guarantees
-from sunder.harness.core.phases.comparison import compare_digests, record_first_digest
+from sunder.harness.core.participants.digests import compare_digests, record_first_digest
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.history.op import Op

@@ -10,8 +10,8 @@ from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core.phases.final_reads import read_final_state
-from sunder.harness.core.phases.recovery import recover
+from sunder.harness.core.rounds.final_reads import read_final_state
+from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.session import open_session
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
@@ -103,7 +103,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
 ) -> None:
     world = SlowWorld(back_s, reason)
     run = session(world, Uncompared)
-    world.run(recover(run))
+    world.run(recover(run, None))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
     assert [look.value for look in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
 
@@ -118,7 +118,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
             return False
 
     run = session(Crashed(0), Unformed)
-    run.world.run(recover(run))
+    run.world.run(recover(run, None))
     assert run.world.now_ns() < 5 * SECOND
     assert [look.value for look in recorded(run).select_observations("absent")] == [
         dict.fromkeys(run.world.nodes, EXITED)
@@ -127,7 +127,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
 
 def test_the_recovery_uses_the_new_key_only_once() -> None:
     run = session(UnsteadyWorld(0), Uncompared, keys=(), workload="set")
-    run.world.run(recover(run))
+    run.world.run(recover(run, None))
     added = [o.invoke.value for o in recorded(run).client if o.f == "add"]
     assert added
     assert len(added) == len({*added})

@@ -11,21 +11,21 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from commands import printed, refused
+from commands import printed
 from test_max_rate import Register, serving  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from test_windows import SIMULATED, Losing, LosingLate, _short_windows, run  # noqa: F401  # pyright: ignore
 
 import sunder
 from sunder.checkers import registry
 from sunder.checkers.verdict import OverBudget, Verdict
-from sunder.harness.core.phases import audits
+from sunder.harness.core.participants import audits
 from sunder.harness.judging import histories, outline, run_files
 from sunder.harness.judging.follower import Follower, JudgeFailed
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.history.journal import Journal, read_journal
-from sunder.history.op import NEMESIS, Header, Op, Process
+from sunder.history.op import NEMESIS, Header, Op, Process, is_auditor
 from sunder.history.recorder import Recorder
-from sunder.workloads.windows import is_auditor, window_of
+from sunder.workloads.keys import generation_of
 
 PATH = Path("history.jsonl.gz")
 
@@ -162,7 +162,7 @@ class Flaky(Register):
     reads: ClassVar[list[str]] = []
 
     def read(self, key: str) -> Any:
-        if LosingLate.phase[0] in ("recovery", "final") and window_of(key) is not None:
+        if LosingLate.phase[0] in ("recovery", "final") and generation_of(key) is not None:
             self.reads.append(key)
             if len(self.reads) % 3 == 0:
                 raise sunder.Definite("busy")
@@ -193,17 +193,8 @@ def test_the_death_of_the_judge_ends_the_run_also_after_an_anomaly(monkeypatch: 
     assert [*read_journal(run_files.HISTORY).phases] == ["safety"]
 
 
-def test_fail_fast_does_not_overrule_windows_off() -> None:
-    assert "leave out --windows off" in refused(["run", "--fail-fast", "--windows", "off"])
-
-
 def test_a_malformed_list_of_absent_nodes_is_refused() -> None:
     script = Script()
     script.recorder.observe("absent", ["n1"])
     with pytest.raises(sunder.UsageError):
         script.judge("availability")
-
-
-def test_a_settings_file_may_say_on_without_quotes() -> None:
-    Path("long.yaml").write_text("windows: on\nworkload: bank\nsystem: txdb\n")
-    assert "--windows judges the run while it lasts" in refused(["run", "--config", "long.yaml"])

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from building import StandIn, open_cluster
+from building import StandIn, open_cluster, run_load
 from generators import count
 from virtual_world import VirtualWorld
 
@@ -17,8 +17,6 @@ import sunder
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.nemesis import Nemesis
-from sunder.harness.core.phases.load import Load
-from sunder.harness.core.phases.template import Template
 from sunder.harness.core.session import open_session
 from sunder.harness.core.world import Unsupported
 from sunder.history.cluster_state import STARTING
@@ -806,5 +804,5 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     world = Slow()
     database = type("Toy", (sunder.Database,), {"client": sunder.Client})()
     session = open_session(open_cluster(database, world, schedule=schedule, concurrency=2))
-    world.run(Load(session, Template(session)).run())
+    world.run(run_load(session))
     assert world.struck == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])

@@ -146,18 +146,17 @@ HELD_UP = """
 """
 
 
-def test_a_scheduled_fault_that_never_struck_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scheduled_fault_that_is_held_up_still_strikes_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
     async def for_long(inspector: Any, _: int) -> dict[str, object]:
         await inspector._world.sleep(20_000_000_000)
         return {"hints": [], "ranges": []}
 
     monkeypatch.setattr(DynamoInspector, "await_repairs", for_long)
     result = run(faults=HELD_UP, time="6s")
-    assert result.verdict is Valid.UNKNOWN
-    assert (
-        "1 fault of the schedule had no effect: kill at 5.000 s (the run ended before this fault was injected"
-        in result.message
-    )
+    assert result.verdict is Valid.VALID
+    late = made(result, "kill")[-1]
+    assert late.invoke.time > 20e9
+    assert any(isinstance(op.process, int) and op.invoke.time > 20e9 for op in result.history.client)
 
 
 def test_restarts_for_disk_checks_do_not_count_as_requested_kills() -> None:

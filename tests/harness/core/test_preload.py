@@ -13,7 +13,7 @@ import sunder
 from sunder.checkers.health.preload import Preload
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.registry import database_of
-from sunder.harness.core.phases.preload import preload, read_preloaded
+from sunder.harness.core.participants.preload import preload, read_preloaded
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import open_session
 from sunder.history.journal import MemoryJournal, read_journal

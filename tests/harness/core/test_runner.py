@@ -21,7 +21,7 @@ from sunder.harness.core import nemesis
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.nemesis import RECENT_NS, Nemesis
 from sunder.harness.core.progress import Progress
-from sunder.harness.core.runner import run_phases
+from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.dynamo.probe import Probe
@@ -137,7 +137,7 @@ def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> 
 def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> None:
     history = run(nemesis="partition").history
     looks = history.select_observations("cluster-state")
-    for fault in history.nemesis:
+    for fault in (op for op in history.nemesis if op.f != "settle"):
         *before, after = [o for o in looks if o.meta.get("fault") == fault.index]
         assert [o.meta["when"] for o in before] == ["before"] * len(before)
         assert after.meta["when"] == "after"
@@ -213,7 +213,7 @@ def test_an_exception_of_a_client_makes_the_run_a_harness_error(
 
 
 def test_a_run_that_ends_before_any_fault_took_effect_is_unknown() -> None:
-    result = run(time="1s", nemesis_interval="60s")
+    result = run(time="1s", nemesis_interval="60s", rounds=1)
     assert result.verdict is Valid.UNKNOWN
     assert "not tested" in result.message
 
@@ -282,8 +282,9 @@ def test_a_system_without_an_inspector_has_a_progress_line(monkeypatch: pytest.M
     assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]
 
 
-def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("rounds", [0, 1])
+def test_slow_injections_make_a_run_longer_and_drop_no_fault(
+    monkeypatch: pytest.MonkeyPatch, rounds: int
 ) -> None:
     made = SimWorld.inject
 
@@ -292,17 +293,15 @@ def test_delayed_faults_on_real_nodes_are_left_out_after_the_clients_stop(
         return await made(world, fault)
 
     monkeypatch.setattr(SimWorld, "inject", slowly)
-    asked = settings(nemesis="kill,pause")
+    asked = settings(nemesis="kill,pause", rounds=rounds)
     session = open_session(Cluster.open(build_test(asked)))
     real = dataclasses.replace(session.test, world=sunder.Docker())  # the simulator stands in for containers
-    history = read_journal(dataclasses.replace(session, test=real).record(run_phases).journal)
+    history = read_journal(dataclasses.replace(session, test=real).record(run_rounds).journal)
     begun = [op.invoke.time for op in history.nemesis if not op.invoke.meta.get("heal")]
-    assert begun
-    assert max(begun) < 4_100_000_000
-    left_out = [e for e in history.events if e.f == LEFT_OUT]
     planned = [t for t in faults_of(asked, 5) if isinstance(t.fault, Disruption)]
-    assert left_out
-    assert len(begun) + len(left_out) == len(planned)
+    assert len(begun) == len(planned) > 1 and not any(e.f == LEFT_OUT for e in history.events)
+    last_invoked_ns = max(op.invoke.time for op in history.client if isinstance(op.process, int))
+    assert max(asked.time_seconds * 1e9, *begun) < last_invoked_ns
 
 
 async def breaks(*_: object) -> None:

@@ -9,15 +9,13 @@ from queue import SimpleQueue
 from typing import Any
 
 import pytest
-from building import open_cluster
+from building import open_cluster, run_load
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.registry import run_checker
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.phases.final_reads import read_final_state
-from sunder.harness.core.phases.load import Load
-from sunder.harness.core.phases.template import Template
+from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.workloads.connection import Delivery
@@ -91,7 +89,7 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
 
     async def phases() -> None:
         session.recorder.begin("safety")
-        await Load(session, Template(session)).run()
+        await run_load(session)
         session.recorder.begin("final")
         await read_final_state(session, "")
         session.cluster.streams.close()

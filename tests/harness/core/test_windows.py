@@ -21,26 +21,26 @@ from waiting import wait_for
 
 import sunder
 from sunder.checkers import registry
-from sunder.harness.core import windows
-from sunder.harness.core.phases import comparison
+from sunder.harness.core import following, keys
+from sunder.harness.core.execution import run as run_test
 from sunder.harness.core.progress import Progress
-from sunder.harness.core.runner import run as run_test
+from sunder.harness.core.rounds import comparison
 from sunder.harness.judging import outline, run_files
 from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
-from sunder.history.op import Header, Op
+from sunder.history.op import AUDITED, Header, Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import WORKLOADS
-from sunder.workloads.windows import AUDITED, window_of
+from sunder.workloads.keys import generation_of
 
-SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1 --windows on"
+SIMULATED = "run --workload register --nemesis partition,kill --time 8s --seed 1 --fail-fast"
 
 
 @pytest.fixture(autouse=True)
 def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(windows, "WINDOW_NS", 200_000_000)
-    monkeypatch.setattr(windows, "OPERATIONS_PER_KEY_MIN", 4)
+    monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)
+    monkeypatch.setattr(following, "OPERATIONS_MIN", 0)
     monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
     yield
     Losing.lost.clear()
@@ -53,7 +53,7 @@ class Losing(Register):
 
     def read(self, key: str) -> Any:
         values = test_max_rate.server.values
-        if window_of(key) == 0 and values.get(key) and not self.lost and self.is_due():
+        if generation_of(key) == 0 and values.get(key) and not self.lost and self.is_due():
             self.lost.append(key)
             values[key] = None
         return super().read(key)
@@ -88,7 +88,6 @@ def run(kind: type[sunder.Client], guarantee: str = "linearizable", **more: Any)
         "rate": 300,
         "keys": 3,
         "concurrency": 1,
-        "windows": True,
     }
     test = sunder.Test(
         database=Single(), world=Loopback(nodes=1), workload=WORKLOADS["register"], **settings | more
@@ -108,7 +107,7 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
 
 @pytest.mark.slow
 def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again() -> None:
-    result = run(Register, rate=math.inf, concurrency=3, windows=None, time_seconds=2, fail_fast=True)
+    result = run(Register, rate=math.inf, concurrency=3, time_seconds=2, fail_fast=True)
     assert result.verdict == "valid", result
     [evidence] = (each.evidence for each in result.checks if each.checker == "linearizability")
     assert evidence["windows"] > 2 and evidence["reads_of_old_keys"] >= 3
@@ -178,7 +177,7 @@ def test_checking_a_longer_history_needs_no_more_memory(tmp_path: Path) -> None:
 def test_the_outline_has_the_counts_and_outages_of_the_whole_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outline, "FIRST_EVENTS", 10)
     monkeypatch.setattr(outline, "EARLY_FAULTS", 0)
-    monkeypatch.setattr(windows, "WINDOW_NS", 2_000_000_000)
+    monkeypatch.setattr(keys, "GENERATION_NS", 2_000_000_000)
     path = Path(json.loads(printed([*SIMULATED.split(), "--rate", "200", "--json"]).out)["path"])
     result, whole = sunder.check(path), read_journal(path / run_files.HISTORY)
     assert result.verdict == "valid" and len(result.history.client) < len(whole.client) / 3

@@ -11,7 +11,7 @@ from sunder.harness.config.configuration import resolve
 
 DESTRUCTIVE: dict[str, Any] = {
     "workload": "register", "nemesis": "wipe,rollback,rot,kill", "nemesis_interval": "0.4s", "time": "10s", "rate": 50,
-    "keys": 40, "options": {"w": 1, "r": 1}, "unrestricted": True,
+    "keys": 40, "options": {"w": 1, "r": 1}, "unrestricted": True, "rounds": 1,
 }  # fmt: skip
 """Settings for runs whose faults destroy more disks than any store can survive."""
 

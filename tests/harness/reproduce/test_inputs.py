@@ -17,7 +17,7 @@ from saved_runs import schedule_text
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.reproduce import inputs
 from sunder.history.journal import read_text
 from sunder.nemeses.fault import FAMILY_OF, Disruption
@@ -105,8 +105,10 @@ def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
         "results": msgspec.to_builtins(both["checks"]),
     }
     (calm / "results.json").write_text(json.dumps(saved))
-    run = runner.run
-    monkeypatch.setattr(runner, "run", lambda *a, **k: msgspec.structs.replace(run(*a, **k), **_invalid(now)))
+    run = execution.run
+    monkeypatch.setattr(
+        execution, "run", lambda *a, **k: msgspec.structs.replace(run(*a, **k), **_invalid(now))
+    )
     told = printed(["replay", str(calm)]).out
     gone = {"lost": "diverged", "diverged": "lost"}[now]
     assert told.startswith("REPRODUCED")

@@ -10,7 +10,7 @@ import pytest
 from commands import printed, python
 
 import sunder
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.judging import run_files
 from sunder.nemeses.fault import Kill
 from sunder.nemeses.schedule import Schedule, encode_schedule
@@ -57,7 +57,7 @@ def test_on_real_nodes_the_api_and_the_command_keep_the_order_and_aim_at_the_lea
         played.append(test.schedule)
         return result
 
-    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(execution, "run", run)
     assert sunder.replay(result.folder, world="docker").reproduced
     printed(["replay", str(result.folder), "--world", "docker"])
     of_api, of_command = played

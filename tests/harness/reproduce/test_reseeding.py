@@ -16,7 +16,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import flags, resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.reseeding import RareMoments, branch
 from sunder.harness.results import run_folder
@@ -83,13 +83,13 @@ def test_the_branch_that_fails_is_the_result_of_the_job(tmp_path: Path) -> None:
 def test_each_attempt_in_the_simulator_has_other_message_delays(
     calm: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run, outcomes = runner.run, list[Result]()
+    run, outcomes = execution.run, list[Result]()
 
     def noted(*arguments: Any, **more: Any) -> Result:
         outcomes.append(run(*arguments, **more))
         return outcomes[-1]
 
-    monkeypatch.setattr(runner, "run", noted)
+    monkeypatch.setattr(execution, "run", noted)
     assert printed(["replay", str(calm), "--times", "3"]).out.startswith("REPRODUCED  3 of 3")
     assert len({outcome.recorded.trace for outcome in outcomes}) == 3
     assert len({tuple(op.order for op in outcome.schedule.ops) for outcome in outcomes}) == 1

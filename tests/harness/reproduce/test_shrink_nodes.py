@@ -22,7 +22,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.core.test import Test
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce import (
@@ -79,7 +79,7 @@ def replace_runs(monkeypatch: pytest.MonkeyPatch, fake: Callable[..., Result]) -
     def run(test: Test, **_: Any) -> Result:
         return fake(make_settings(test), test.schedule, lean=test.lean)
 
-    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(execution, "run", run)
 
 
 def nodes_that_fail(
@@ -157,7 +157,7 @@ def test_a_lost_write_is_repeated_with_the_operations_around_it() -> None:
 def in_five_minutes(monkeypatch: pytest.MonkeyPatch, needs: Callable[[Schedule], bool]) -> Shrunk:
     """Shrinks with a limit of five minutes. Replaying a schedule takes eight seconds more than the schedule itself."""
     nodes_that_fail(monkeypatch, cycle([True]), needs)
-    ran, now_s = runner.run, 0.0
+    ran, now_s = execution.run, 0.0
 
     def run(settings: Settings, candidate: Schedule, **_: Any) -> Any:
         nonlocal now_s
@@ -276,7 +276,7 @@ def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
 
 def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = nodes_that_fail(monkeypatch, cycle([True]), lambda s: True)
-    ran = runner.run
+    ran = execution.run
 
     def run(settings: Settings, candidate: Schedule, **_: Any) -> Result:
         """Returns an outcome whose witness consists of the first put and the first get."""
@@ -343,7 +343,7 @@ def test_the_worst_failure_of_the_run_is_shrunk_first(monkeypatch: pytest.Monkey
 
 def test_a_schedule_that_fails_only_in_fast_tests_is_shrunk_again(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_that_fail(monkeypatch, cycle([True]), four_and_a_kill)
-    fails = runner.run
+    fails = execution.run
 
     def run(settings: Settings, candidate: Schedule, *, lean: bool = False) -> Result:
         outcome = fails(make_test(settings, candidate))

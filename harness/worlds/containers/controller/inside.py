@@ -16,7 +16,7 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_test
-from sunder.harness.core import runner
+from sunder.harness.core import execution
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.smoke_test import try_database
@@ -84,8 +84,8 @@ def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
         case Record(nodes=nodes):
             folder = None if job.folder is None else Path(job.folder)
             test = _build_test(nodes, load_schedule(job.schedule) if job.schedule else None, lean=job.lean)
-            with runner.following(test, folder) as follower:
-                return Answer(recorded=runner.record(test, folder, tell, follower))
+            with execution.following(test, folder) as follower:
+                return Answer(recorded=execution.record(test, folder, tell, follower))
 
 
 def _build_test(nodes: messages.Nodes, schedule: Schedule | None = None, *, lean: bool = False) -> Test:

@@ -164,7 +164,7 @@ def test_the_settings_of_the_run_decide_what_is_judged() -> None:
     restricted = replace(settings, unrestricted=False)
     cluster = Cluster.open(build_test(restricted))
     cluster.database.test = build_test(settings)
-    recorded = open_session(cluster).record(runner.run_phases)
+    recorded = open_session(cluster).record(runner.run_rounds)
     assert "lost_writes" in declared_by(restricted)
     assert "lost_writes" not in journal.read_journal(recorded.journal).header.guarantees
 

@@ -16,8 +16,8 @@ from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
 from sunder.harness.core.cluster.caller import Caller, CaseRun
-from sunder.harness.core.phases.observation import report_progress
-from sunder.harness.core.phases.recovery import RETRY_NS
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.rounds.reads import RETRY_NS
 from sunder.harness.core.session import Session
 from sunder.history.op import READER, Op
 from sunder.workloads.api import draw_serial_case
@@ -36,14 +36,16 @@ TIME_FACTOR, TIME_NS_MIN = 6, 180_000_000_000
 """The serial runs may take this many times as long as the clients ran."""
 
 
-class SerialRuns:
-    """Does nothing unless the workload is `api`."""
+class SerialRuns(Participant):
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return bool(session.test.workload_options.signatures)
 
     def __init__(self, session: Session) -> None:
-        self._session = session
+        super().__init__(session)
         test = session.test
         signatures = test.workload_options.signatures
-        number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX) if signatures else 0
+        number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX)
         self._samples = [draw_serial_case(signatures, session.draw, i) for i in range(number)]
         self._known = Specification()
         self._callers: dict[str, Caller] = {}
@@ -53,7 +55,7 @@ class SerialRuns:
         self._end_ns = 0
         self._failures = 0
 
-    async def run_samples(self) -> None:
+    async def set_up(self) -> None:
         """Runs the samples, and their reads alone. A field that differs after the faults, such as a term, then shows."""
         self._begin()
         with closing(self):
@@ -61,10 +63,8 @@ class SerialRuns:
                 if await self._run(case, range(len(case.calls))):
                     await self._run(case, case.in_reads)
 
-    async def explain_cases(self) -> None:
+    async def finish(self) -> None:
         """Repeats the reads of each case, and then looks for the serial order that explains its answers."""
-        if not self._samples:
-            return
         self._begin()
         with closing(self):
             made = [*self._session.cluster.cases.items()]
@@ -106,7 +106,7 @@ class SerialRuns:
             if done.type == "ok":
                 found[waiting.popleft()[0]] = msgspec.convert(done.value, Answers, str_keys=True)
                 answered_ns, failures = session.world.now_ns(), 0
-                report_progress(session)
+                session.report_progress()
             else:
                 failures += 1
                 waiting.rotate(-1 if failures % len(present) == 0 else 0)
@@ -175,7 +175,7 @@ class SerialRuns:
                 self._known.add(case, [run])
                 recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
                 session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
-                report_progress(session)
+                session.report_progress()
                 self._failures = 0
                 return True
             else:

@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.checkers.health.preload import ReadBack
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session
 from sunder.history.op import READER
@@ -31,14 +32,24 @@ SAMPLE_MAX = 500
 """The number of values that are read back through each node. If there are more, the seed chooses a sample."""
 
 
+class Preload(Participant):
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return bool(session.test.preload_mb)
+
+    async def set_up(self) -> None:
+        await preload(self._session)
+
+    async def finish(self) -> None:
+        await read_preloaded(self._session)
+
+
 async def preload(session: Session) -> None:
     """Writes values until the database has the size that the user wants. The history does not contain them.
 
     Raises NodeProblem if a value cannot be written.
     """
     test, world = session.test, session.world
-    if not test.preload_mb:
-        return
     waiting = iter(range(_count(session)))
 
     async def write(connection: Connection, numbers: Iterator[int]) -> None:
@@ -72,8 +83,6 @@ async def _write_key(session: Session, connection: Connection, key: str, value: 
 
 async def read_preloaded(session: Session) -> None:
     """Reads the values back through each node that must have them, and records which are lost or changed."""
-    if not session.test.preload_mb:
-        return
     world, count = session.world, _count(session)
     sample = sorted(random.Random(session.test.seed).sample(range(count), min(count, SAMPLE_MAX)))
     absent = await world.absent()

@@ -1,7 +1,7 @@
 """Runs the commands of an Antithesis test template, at the moments that their prefixes ask for.
 
 One run is what Antithesis calls a timeline. The seed chooses one template, one `first_` command, the drivers, and one
-`eventually_` or `finally_` command. In runs of other workloads, `Template` does nothing.
+`eventually_` or `finally_` command.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import msgspec
 
 from sunder.checkers.health.commands import DRIVERS, LAST, Ended
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Service, list_services
 from sunder.harness.core.session import Session
 from sunder.history.generator import MS, NEVER, Context, Generator, Pending, Step
@@ -43,12 +44,15 @@ class Command(NamedTuple):
     service: Service
 
 
-class Template:
+class Template(Participant):
     """The commands of one run."""
 
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return session.workload.name == TEMPLATE.name
+
     def __init__(self, session: Session) -> None:
-        self._session = session
-        self.is_used = session.workload.name == TEMPLATE.name
+        super().__init__(session)
         self._commands: list[Command] = []
         self._last: Command | None = None
         self._slots = max(2, session.test.concurrency)
@@ -67,12 +71,8 @@ class Template:
         self._quiet_until_ns = 0
         self._healing = asyncio.Lock()
 
-    # The phases
-
-    async def run_first(self) -> None:
+    async def set_up(self) -> None:
         """Finds the commands, and runs a `first_` command. Raises UsageError if there is no template."""
-        if not self.is_used:
-            return
         self._commands = await self._choose_template()
         self._last = self._choose(self._select(*LAST), "last")
         self._background.append(self._session.world.spawn(self._watch(), name="template-files"))
@@ -80,12 +80,9 @@ class Template:
             await self._await_commands([self._start(first)], self._limit_s)
 
     @asynccontextmanager
-    async def driving(self) -> AsyncGenerator[None]:
+    async def running(self) -> AsyncGenerator[None]:
         """Starts drivers during this block, and at least until the run's time is over."""
         world = self._session.world
-        if not self.is_used:
-            yield
-            return
         self.end_ns = world.now_ns() + self._session.test.time_ns
         starting = [world.spawn(each, name="template") for each in (self._drive(), self._check_anytime())]
         try:
@@ -96,16 +93,14 @@ class Template:
         async with self._healing:  # the heal of a quiet period must end before the run's own heal begins
             pass
 
-    async def finish_drivers(self) -> None:
+    async def wind_down(self) -> None:
         """Waits for the running commands, and kills those that take too long. An `eventually_` command waits less."""
         is_patient = not (self._last and self._last.name.startswith(EVENTUALLY))
         limit_s = self._limit_s if is_patient else self._session.test.recovery_time_seconds
         await self._await_commands([*self._running], limit_s)
 
-    async def run_last(self) -> None:
+    async def finish(self) -> None:
         """Runs the final check, and collects the remaining assertions."""
-        if not self.is_used:
-            return
         last = self._last
         if last and last.name.startswith(FINALLY) and self._interrupted:
             if (other := self._choose(self._select(EVENTUALLY), "last")) is None:
@@ -272,10 +267,8 @@ class Template:
                     await asyncio.sleep(LOOK_S / 10)
             self._quiet_until_ns = max(earlier_ns, session.world.now_ns() + int(seconds * 1e9))
 
-    def allow_quiet_periods(self, faults: Generator) -> Generator:
+    def delay_faults(self, faults: Generator) -> Generator:
         """Returns a generator whose time stands still until the `first_` command has ended, and during quiet periods."""
-        if not self.is_used:
-            return faults
         # The times of a replay include the time before the faults already.
         return _Pausable(faults, self, paused_ns=0 if self._session.test.schedule is None else None)
 

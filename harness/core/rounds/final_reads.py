@@ -1,16 +1,12 @@
-"""The last phase of a run: nodes report what they store, and clients read every key."""
+"""The end of a run: nodes report what they store, and clients read every key."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 
-import msgspec
-
-from sunder.harness.core.cluster.backup import restored_markers
-from sunder.harness.core.phases.comparison import READERS, final_keys
-from sunder.harness.core.phases.observation import report_progress
-from sunder.harness.core.phases.recovery import RETRY_NS
+from sunder.harness.core.rounds.reads import READERS, RETRY_NS, ask_for, perform
 from sunder.harness.core.session import Session
-from sunder.history.op import BACKUP, READER, Op
+from sunder.history.op import READER, Op
 
 
 async def read_final_state(session: Session, new_key: str) -> None:
@@ -18,21 +14,12 @@ async def read_final_state(session: Session, new_key: str) -> None:
 
     `new_key` is the key that clients used only after the heal, or "" if there is none.
     """
-    keys = [*dict.fromkeys([*final_keys(session), *filter(None, [new_key])])]
+    keys = [*dict.fromkeys([*session.list_final_keys(), *filter(None, [new_key])])]
     await session.inspector.before_final_reads(keys)
     await _read_each(session, await _read_through_every_node(session, keys))
     await session.inspector.after_final_reads()
     if not session.test.world.simulated:
         await session.nemesis.record_state()  # a node may have exited since the recovery
-
-
-async def read_restored_markers(session: Session) -> None:
-    """Records whether each restore has brought back the marker of its backup."""
-    if BACKUP in session.test.families:
-        absent = await session.world.absent()
-        present = [node for node in session.world.nodes if node not in absent]
-        for marked in await restored_markers(session.cluster, present):
-            session.recorder.observe("restored", msgspec.to_builtins(marked))
 
 
 async def _read_through_every_node(session: Session, keys: Sequence[str]) -> list[str]:
@@ -61,7 +48,7 @@ async def _read_through_every_node(session: Session, keys: Sequence[str]) -> lis
                     return
                 await world.sleep(RETRY_NS)
             unread.discard(key)
-            report_progress(session)
+            session.report_progress()
 
         await _side_by_side(session, keys, read)
 
@@ -117,8 +104,5 @@ async def _side_by_side(
 
 async def _read_through(session: Session, key: str, node: str, reader: str = READER) -> Op:
     """Makes the final read of a key through this node, and returns its completion."""
-    client, recorder = session.invoker(reader, node), session.recorder
-    op = client.prepare(Op(reader, "invoke", session.workload.final_f, key, node=node, meta={"final": True}))
-    done = recorder.complete(await client.invoke(recorder.invoke(op), recorder))
-    client.close()
-    return done
+    with closing(session.invoker(reader, node)) as client:
+        return await perform(client, session.recorder, reader, node, ask_for(session, key, final=True))

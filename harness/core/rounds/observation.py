@@ -7,14 +7,12 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.health.properties import Calls, explain_stop
-from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.cluster import LOOK_S
 from sunder.harness.core.cluster.connection import Unreadable
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
-from sunder.harness.core.phases.load import Load
-from sunder.harness.core.phases.usage import is_sampled, record_usage
-from sunder.harness.core.progress import Progress
 from sunder.harness.core.properties import Violated, properties_of
+from sunder.harness.core.rounds.load import Load
+from sunder.harness.core.rounds.usage import is_sampled, record_usage
 from sunder.harness.core.session import Session
 from sunder.workloads.connection import Definite, Indefinite
 
@@ -26,27 +24,6 @@ PROPERTIES_NS_MAX = 10_000_000_000
 
 SLIPS_APART_NS = 1_000_000_000
 """The minimum time between two recorded exceptions of one property on one node."""
-
-
-def record_formation(session: Session) -> None:
-    """Records what showed before the run that the nodes had formed a cluster."""
-    if (formed := session.cluster.formation.first) is not None:
-        session.recorder.observe("formation", msgspec.to_builtins(formed))
-
-
-async def record_formation_again(session: Session) -> None:
-    """Records whether the nodes still form a cluster, and whether the clients have talked to them.
-
-    A node that is down already leaves its own obligation open.
-    """
-    if session.cluster.formation.first is None:
-        return
-    if (
-        not await session.world.absent()
-        and (formed := await session.cluster.formation.prove_again()) is not None
-    ):
-        session.recorder.observe("formation", msgspec.to_builtins(formed))
-    session.recorder.observe("connections", msgspec.to_builtins(sockets.summarize()))
 
 
 class Observation:
@@ -180,18 +157,5 @@ class Observation:
             turn += 1
             if self._goes_on and regularly and turn % STATE_EVERY_OBSERVATIONS == 0:
                 await session.nemesis.record_state()
-            report_progress(session)
+            session.report_progress()
             self._load.continue_with_next_seed()
-
-
-def report_progress(session: Session) -> None:
-    if session.progress is not None:
-        progress = Progress(
-            phase=session.recorder.phase,
-            seconds=session.world.now_ns() / 1e9,
-            total_seconds=session.test.time_seconds,
-            faults=tuple(session.nemesis.standing),
-            anomaly=session.windows.anomaly if session.windows else "",
-            **session.recorder.counts,
-        )
-        session.progress(progress)

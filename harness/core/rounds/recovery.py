@@ -1,16 +1,24 @@
-"""The third phase of a run: all faults have ended, and the system recovers and serves clients again."""
+"""The recovery at the end of a run: all faults have ended, and the cluster serves clients again, also with a new key."""
 
+from collections.abc import Sequence
+from contextlib import suppress
 from itertools import islice
 
 import msgspec
 
+from sunder.checkers.registers.lost_writes import lacks_writes
+from sunder.checkers.verdict import Undecidable
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
-from sunder.harness.core.phases.comparison import Comparison, final_keys
+from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
+from sunder.harness.core.rounds.reads import RETRY_NS
+from sunder.harness.core.rounds.settle import start_exited_nodes
+from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skip_operations
+from sunder.history.journal import read_journal
 from sunder.history.op import Op
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import PassThrough
@@ -28,44 +36,64 @@ NEW_KEY_FIRST = 1_000_000_000
 """The number of the first operation on the new key. It is so high that all written values are new."""
 
 NEW_KEY_OPERATIONS_MAX = 60
-RETRY_NS = 250_000_000
+
+RETIRED_KEYS_MAX = 600
+"""This many retired keys are compared too, if the run no longer knows all of them."""
 
 
-async def recover(session: Session) -> str:
+async def recover(session: Session, stopwatch: Stopwatch | None) -> str:
     """Waits until all nodes serve clients and all replicas agree, or until the time for this is over.
 
     Returns the new key that clients used after the heal. Returns "" if there is none.
     """
     parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
-    if not parts:
-        return await _wait_for_nodes(session)
-    comparison = Comparison(session, [(part, key) for part in parts for key in final_keys(part)])
-    comparing = session.world.spawn(comparison.run(timed=True), name="comparison")
+    comparison = Comparison(session, stopwatch)
+    if parts:
+        retired = session.keys.list_retired()[:RETIRED_KEYS_MAX]
+        keys = [(part, key) for part in parts for key in dict.fromkeys([*part.list_final_keys(), *retired])]
+        comparison = _compare_keys(session, stopwatch, keys)
+    elif stopwatch and session.test.observes and session.inspector.sees_differences:
+        comparison = InspectedComparison(session, stopwatch, is_loaded=False, is_last=True)
+    comparing = session.world.spawn(comparison.run(), name="comparison")
     try:
         new_key = await _wait_for_nodes(session)
         comparison.nodes_are_back()
-        if new_key:  # its writes came after the heal, so they do not count for the convergence time
-            late = Comparison(session, [(session, new_key)])
+        if new_key and parts:  # its writes came after the heal, so they do not count for the convergence time
+            late = _compare_keys(session, None, [(session, new_key)])
             late.nodes_are_back()
-            await late.run(timed=False)
+            await late.run()
+            late.record_differences()
         await comparing
     finally:
         comparing.cancel()
+    if isinstance(comparison, KeyComparison):
+        comparison.record_summary()
+        comparison.record_differences()
     return new_key
+
+
+def _compare_keys(
+    session: Session, stopwatch: Stopwatch | None, keys: Sequence[tuple[Session, str]]
+) -> KeyComparison:
+    """Prepares a comparison that also waits for acknowledged writes, if their loss would be an anomaly."""
+    comparison = KeyComparison(session, stopwatch, keys)
+    if comparison.judges_losses:
+        follower = session.follower
+        with suppress(Undecidable):  # the checker reports this
+            history = follower.latest if follower else read_journal(session.journal.bytes())
+            comparison.await_writes(lacks_writes(history))
+    return comparison
 
 
 async def _wait_for_nodes(session: Session) -> str:
     """Waits until all nodes serve clients, the cluster has formed, and the inspector sees no unfinished repairs."""
     test, world = session.test, session.world
     new_key, began, in_a_row, formed = "", world.now_ns(), 0, False
-    uses_new_key = not (test.schedule and test.schedule.keys)
+    uses_new_key = not (session.keys.are_fixed or (test.schedule and test.schedule.keys))
     absent: dict[str, str] = {}
     late: set[str] = set()
     """The absent nodes that may still come back."""
-    if session.database.expected_exits:
-        # An operator starts a node that has exited as expected. The checker `crashes` decides whether it has.
-        exited = tuple(node for node, reason in (await world.absent()).items() if reason == EXITED)
-        await session.nemesis.start_again(exited)
+    await start_exited_nodes(session)
     # A node that has just been restarted may need longer than the time that the user allows for the recovery.
     longest_ns = max(test.recovery_ns, world.restart_ns)
     while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):
@@ -99,7 +127,7 @@ async def _use_new_key(session: Session) -> str:
     # An operation of this workload may use several keys, so one new key is not enough.
     if isinstance(workload, PassThrough):
         return ""
-    options = msgspec.structs.replace(session.test.workload_options, keys=1, retires_keys=False)
+    options = msgspec.structs.replace(session.test.workload_options, keys=1)
     # Values have to be unique, so continue with numbers that the clients cannot have reached.
     generator = skip_operations(workload.generator(options), NEW_KEY_FIRST)
     if generator is None:

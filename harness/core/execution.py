@@ -1,0 +1,101 @@
+"""Runs a test in its world, and judges its history: afterwards, or in a second process while the run lasts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from time import perf_counter
+from typing import TYPE_CHECKING
+
+from sunder.checkers.verdict import Valid
+from sunder.harness.common import scratch
+from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.following import is_followed
+from sunder.harness.core.progress import Progress
+from sunder.harness.core.runner import run_rounds
+from sunder.harness.core.session import open_session
+from sunder.harness.core.test import Test
+from sunder.harness.judging import run_files
+from sunder.harness.judging.result import Recorded, Result, build_result
+from sunder.harness.judging.verdicts import Failure, Judged, judge
+from sunder.history.journal import read_journal
+
+if TYPE_CHECKING:
+    from sunder.harness.judging.follower import Follower
+
+
+class Stopped(KeyboardInterrupt):
+    """The user has interrupted a run that was judged while it lasted. `judged` is the verdict on the history so far."""
+
+    def __init__(self, judged: Judged) -> None:
+        super().__init__()
+        self.judged = judged
+
+
+def run(
+    test: Test, *, folder: Path | None = None, progress: Callable[[Progress], None] | None = None
+) -> Result:
+    """Runs a test and judges its history. If a folder is given, the history is written there during the run."""
+    if folder is None and is_followed(test):  # the judge reads the history from a file
+        with scratch.folder("run") as temporary:
+            return run(test, folder=temporary, progress=progress)
+    began = perf_counter()
+    followed: list[Judged] = []
+
+    def record_here() -> Recorded:
+        with following(test, folder) as follower:
+            recorded = record(test, folder, progress, follower)
+            if follower is not None:
+                followed.append(follower.conclude(_find_failure(recorded)))
+            return recorded
+
+    recorded = test.world.record(test, folder, progress, record_here)
+    decision, history = followed[0] if followed else _judge(test, recorded, folder)
+    if folder is not None and decision.verdict is not Valid.INVALID:
+        test.world.discard_evidence(folder)
+    seconds = perf_counter() - began
+    return build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
+
+
+@contextmanager
+def following(test: Test, folder: Path | None) -> Generator[Follower | None]:
+    """If the run is judged while it lasts, starts the process that does this. Raises Stopped after Ctrl-C."""
+    if folder is None or not is_followed(test):
+        yield None
+        return
+    from sunder.harness.judging.follower import Follower
+
+    with closing(Follower(folder / run_files.HISTORY)) as follower:
+        follower.start()
+        try:
+            yield follower
+        except KeyboardInterrupt:
+            if not follower.events:
+                raise
+            raise Stopped(follower.conclude()) from None
+
+
+def record(
+    test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, follower: Follower | None
+) -> Recorded:
+    """Runs a test in this process."""
+    cluster = Cluster.open(
+        replace(test), folder
+    )  # with a new copy of the database, whose hooks may keep state
+    return open_session(cluster, folder, progress, follower=follower).record(run_rounds)
+
+
+def _judge(test: Test, recorded: Recorded, folder: Path | None) -> Judged:
+    if folder is not None and is_followed(test):  # another machine has recorded the run
+        from sunder.harness.judging.windows import judge_windows
+
+        return judge_windows(folder / run_files.HISTORY, failure=_find_failure(recorded))
+    history = read_journal(recorded.journal)
+    return Judged(judge(history, failure=_find_failure(recorded), witnesses=test.observes), history)
+
+
+def _find_failure(recorded: Recorded) -> Failure | None:
+    """Returns the first error of sunder. The history lacks it if the error kept sunder from writing it."""
+    return Failure(recorded.errors[0], recorded.is_partial) if recorded.errors else None

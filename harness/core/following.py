@@ -1,0 +1,104 @@
+"""Decides whether a run is judged while it lasts. A second process then follows its history (judging/follower.py)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from sunder.checkers.obligations import checker_of, waiver_of
+from sunder.checkers.registry import OF_EVERY_SYSTEM
+from sunder.harness.core import guarantees
+from sunder.harness.judging.resource_limits import free_bytes
+from sunder.harness.judging.verdicts import prepare_header
+from sunder.history.op import BACKUP, Header
+from sunder.history.stored import EVENT_BYTES
+
+if TYPE_CHECKING:
+    from sunder.harness.core.test import Test
+
+OPERATIONS_MIN = 200_000
+"""A run that plans more operations is judged while it lasts, if it can be."""
+
+USUAL_RATE_MAX = 5_000
+"""The operations a second to expect from `--rate max`."""
+
+
+def is_long(test: Test) -> bool:
+    """Whether a test is a soak: it plans more operations than a history in memory should have."""
+    return test.rate * test.time_seconds > OPERATIONS_MIN
+
+
+def is_followed(test: Test) -> bool:
+    """Whether the run of this test is judged while it lasts."""
+    return (test.fail_fast or is_long(test)) and test.schedule is None and not explain_obstacle(test)
+
+
+def explain_obstacle(test: Test) -> str:
+    """Says why a test cannot be judged while it lasts, or returns ""."""
+    from sunder.harness.judging.windows import can_judge_windows
+
+    if not getattr(test.workload, "generation_operations_max", 0):
+        return f"the workload {test.workload.name} cannot move to new keys"
+    if whole := [name for name in _list_checkers(test) if not can_judge_windows(name)]:
+        return f"the checker {whole[0]} needs the whole history"
+    if BACKUP in test.families:
+        return "a restore changes keys that have retired"
+    if test.world.deterministic and not test.world.simulated:
+        return "the emulated machine hands over its history only at the end"
+    return ""
+
+
+def _list_checkers(test: Test) -> list[str]:
+    """Returns the checkers whose verdicts count."""
+    header = Header(
+        workload=test.workload.name,
+        system=test.database.name,
+        guarantees=guarantees.collect(test.database, test.workload),
+        waived=dict(test.database.waived),
+    )
+    header = prepare_header(header, test.checker_names, test.waive)
+    counted = [name for name in header.obligations if waiver_of(name, header.waived) is None]
+    return [*dict.fromkeys(map(checker_of, counted))]
+
+
+def find_problems(test: Test) -> Iterator[str]:
+    """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
+    if test.schedule is not None or is_followed(test):
+        return
+    if test.fail_fast:
+        yield f"--fail-fast judges the run while it lasts, but {explain_obstacle(test)}: leave it out"
+    elif _count_operations(test) > OPERATIONS_MIN and _estimate_bytes(test) > (free_bytes() or math.inf):
+        yield (
+            f"judging this run would need about {_estimate_bytes(test) / 1e9:,.0f} GB of memory, because "
+            f"{explain_obstacle(test)}: lower --time or --rate (see `sunder docs soak`)"
+        )
+
+
+def describe_judging(test: Test) -> str:
+    """Says how a long run is judged, and what this leaves out. Returns "" for an ordinary run."""
+    if is_followed(test):
+        from sunder.harness.judging.windows import ACROSS_KEYS, ON_LAST_WINDOWS
+
+        names = _list_checkers(test)
+        during = [name for name in names if name not in (*OF_EVERY_SYSTEM, *ON_LAST_WINDOWS)]
+        said = [
+            f"Most keys retire after a few seconds, and are judged during the run by {', '.join(during) or 'no checker'}."
+        ]
+        said += [f"The checker {name} sees no order across windows." for name in names if name in ACROSS_KEYS]
+        said += [f"The checker {name} sees only the last keys." for name in names if name in ON_LAST_WINDOWS]
+        return " ".join([*said, "Crashes, logs, faults and outages are judged at the end."])
+    if test.schedule is None and _count_operations(test) > OPERATIONS_MIN:
+        return (
+            f"This run is judged only at its end, and needs about {_estimate_bytes(test) / 1e9:.1f} GB of memory for that, "
+            f"because {explain_obstacle(test)}."
+        )
+    return ""
+
+
+def _count_operations(test: Test) -> float:
+    return (USUAL_RATE_MAX if math.isinf(test.rate) else test.rate) * test.time_seconds
+
+
+def _estimate_bytes(test: Test) -> float:
+    return _count_operations(test) * 2 * EVENT_BYTES

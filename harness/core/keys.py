@@ -1,0 +1,214 @@
+"""The keys of a run: which ones clients have used, and which have retired. Everything that reads keys gets them here."""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from sunder.harness.common.draws import Draws
+from sunder.history.generator import NEVER, SECOND, Generator
+from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
+from sunder.workloads.keys import Lifetime, generation_of, list_keys, retire_keys
+from sunder.workloads.several import parts_of
+from sunder.workloads.workload import Workload
+
+if TYPE_CHECKING:
+    from sunder.harness.core.test import Test
+
+GENERATION_NS = 2 * SECOND
+"""The length of a generation in a run that is judged while it lasts."""
+
+KEYS_MAX = 600
+"""Other runs use about this many keys, if only retired keys can show lost writes. All of them are read at the end."""
+
+OPERATIONS_PER_KEY_MIN = 4
+
+SAME_KEYS_SECONDS_MAX = 30
+"""In a longer run, keys retire if their values keep growing."""
+
+SAMPLE_KEYS = 3_000
+"""If 1 % of all keys are lost, a sample of this size misses the loss less than once in 10^13 runs."""
+
+TRANSACTION_KEYS_MAX = 100
+
+RECENT_NS = 30 * SECOND
+"""A fault may destroy writes that are this old, such as those that the kernel has not synced."""
+
+
+def can_retire(workload: Workload) -> bool:
+    """Whether clients can move to new keys at any time, and whether reads of these keys change nothing."""
+    return bool(getattr(workload, "generation_operations_max", 0))
+
+
+def choose_lifetime(test: Test, *, is_followed: bool) -> Lifetime | None:
+    """Returns how long the generations of keys last. Returns None if all keys can last."""
+    parts = [part for part in parts_of(test.workload) if can_retire(part)]
+    if not parts:
+        return None
+    least = OPERATIONS_PER_KEY_MIN * test.keys
+    most = min(getattr(part, "generation_operations_max", 0) for part in parts) * max(1, test.keys // 10)
+    if is_followed:
+        return Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
+    if any(_hides_lost_writes(test, part) for part in parts):
+        return Lifetime(ns=test.time_ns * test.keys // KEYS_MAX, operations_min=least, operations_max=most)
+    grows = any(getattr(part, "values_grow", False) for part in parts)
+    return Lifetime(operations_max=most) if grows and test.time_seconds > SAME_KEYS_SECONDS_MAX else None
+
+
+def _hides_lost_writes(test: Test, workload: Workload) -> bool:
+    """Whether the final reads must show lost writes, although they show only the last write of each key.
+
+    This includes runs with backups, because clients overwrite the keys that a restore has lost.
+    """
+    if not test.database.read_every_node or "put" not in workload.operations:
+        return False
+    judged = (*test.database.guarantees_by_checker(test.workload), *test.checker_names)
+    return BACKUP in test.families or "lost_writes" in judged
+
+
+class Keys:
+    """Follows the keys of a run. `note` must get all events of its history.
+
+    If the run `is_followed`, only a sample of the retired keys stays in memory.
+    """
+
+    def __init__(self, test: Test, *, is_followed: bool) -> None:
+        self._test, self._draw, self._is_followed = test, Draws(test.seed), is_followed
+        self._reads = {part.final_f for part in parts_of(test.workload)} - {"txn"}
+        self.lifetime = None if test.schedule else choose_lifetime(test, is_followed=is_followed)
+        self.are_fixed = False
+        self.events = self._rounds = 0
+        self.disturbed_ns = -math.inf
+        """The time of the nemesis's latest event."""
+        self.used: dict[Any, str] = {}
+        """Maps each key in use to the first operation on it."""
+        self.written_ns: dict[Any, int] = {}
+        """When a write of each key last ended. Each round begins with an empty dict."""
+        self.siblings: dict[Any, int] = {}
+        """The number of values that auditors have found in this round, for each key that has several."""
+        self.wanted: list[Any] = []
+        """Further keys for the final reads, because a judge or a comparison has doubts about them."""
+        self._running: dict[Process, Op] = {}
+        self._generations: dict[int, list[Any]] = {}
+        """The keys of each generation that has not retired."""
+        self._sample: list[tuple[bool, int, Any]] = []
+        """Retired keys as a heap. Those that were near a fault stay, and of the others those with high random numbers."""
+
+    def fix(self) -> None:
+        """Lets the run keep its first keys, because the client cannot use others."""
+        self.lifetime, self.are_fixed = None, True
+
+    def retire_during(self, operations: Generator) -> Generator:
+        """Returns a generator whose operations move from one generation of keys to the next."""
+        if self.lifetime is None:
+            return operations
+        parts = [part for part in parts_of(self._test.workload) if can_retire(part)]
+        names = [key for part in parts for key in part.keys(self._test.workload_options)]
+        return retire_keys(operations, self.lifetime, names, [f for part in parts for f in part.operations])
+
+    def note(self, events: Sequence[Op]) -> None:
+        running, used = self._running, self.used
+        self.events += len(events)
+        for event in events:
+            process = event.process
+            if process.__class__ is not int:
+                self._note_other(event)
+            elif (outer := running.get(process)) is None:
+                running[process] = event
+                if event.key not in used:
+                    self._note_keys(event)
+            elif event.type != "invoke" and event.f == outer.f:
+                del running[process]
+                if event.type != "fail" and event.f not in self._reads:
+                    for key in list_keys(outer) if outer.key is None else (outer.key,):
+                        self.written_ns[key] = event.time
+
+    def _note_other(self, event: Op) -> None:
+        if event.process == NEMESIS and event.f != "phase":
+            self.disturbed_ns = event.time
+        elif event.f == "get" and event.type == "ok" and is_auditor(event.process) and len(event.value) > 1:
+            self.siblings[event.key] = len(event.value)
+
+    def _note_keys(self, invocation: Op) -> None:
+        for key in list_keys(invocation):
+            if key is not None and key not in self.used:
+                self.used[key] = invocation.f
+                if (generation := generation_of(key)) is not None:
+                    self._generations.setdefault(generation, []).append(key)
+
+    # Retired keys
+
+    @property
+    def generations(self) -> int:
+        """The number of generations that have not retired."""
+        return len(self._generations)
+
+    def retire(self, now_ns: int) -> tuple[int, list[Any]] | None:
+        """Returns the oldest generation that all clients have left, with its keys. Returns None if there is none."""
+        busy = (generation_of(key) for key in self._list_busy())
+        newest = max(self._generations, default=0)
+        oldest = min(self._generations, default=NEVER)
+        if oldest >= min([newest, *(each for each in busy if each is not None)]):
+            return None
+        keys = self._generations.pop(oldest)
+        is_disturbed = now_ns - self.disturbed_ns < RECENT_NS
+        for key in keys:
+            del self.used[key]
+            self.written_ns.pop(key, None)
+        keys = self._thin_out(keys)
+        for key in keys:
+            add = heapq.heappush if len(self._sample) < SAMPLE_KEYS else heapq.heappushpop
+            add(self._sample, (is_disturbed, self._draw("audit", key), key))
+        return oldest, keys
+
+    def list_retired(self) -> list[Any]:
+        """Returns the sample of the retired keys. Those that were near a fault come first."""
+        return [key for *_, key in sorted(self._sample, reverse=True)]
+
+    def _list_busy(self) -> Iterable[Any]:
+        return (key for op in self._running.values() for key in list_keys(op))
+
+    # What to read
+
+    def choose_for_round(self, workload: Workload, count: int, *, is_loaded: bool) -> list[Any]:
+        """Returns at most `count` keys that nobody is writing: those of this round, and some older ones.
+
+        If the cluster `is_loaded`, clients go on, so only earlier generations are left alone.
+        """
+        writing = (op for op in self._running.values() if op.f not in self._reads)
+        busy = {key for op in writing for key in list_keys(op)}
+        free = [key for key, f in self.used.items() if f in workload.operations and key not in busy]
+        if is_loaded:
+            newest = max(self._generations, default=0)
+            free = [key for key in free if generation_of(key) not in (None, newest)]
+        retired = [key for *_, key in self._sample]
+        latest = heapq.nlargest(count // 2, retired, key=lambda key: generation_of(key) or 0)
+        recent = sorted(self.written_ns.keys() & free, key=lambda key: (-self.written_ns[key], str(key)))
+        own = [*recent, *latest][: count - count // 4]
+        older = sorted({*free, *retired} - {*own}, key=lambda key: self._draw("older", self._rounds, key))
+        return [*own, *older[: max(count // 10, count // 4 - len(own))]]
+
+    def end_round(self) -> None:
+        self.written_ns, self.siblings = {}, {}
+        self._rounds += 1
+
+    def list_final(self, workload: Workload, *, chooses_keys: bool) -> list[Any]:
+        """Returns the keys to read at the end. `chooses_keys` says that the client's own `load` may name any key."""
+        test = self._test
+        if test.schedule is not None and test.schedule.keys:
+            return list(test.schedule.keys)
+        usual = workload.keys(test.workload_options)
+        if not (can_retire(workload) or chooses_keys or workload.final_f == "txn"):
+            return usual
+        used = [key for key, f in self.used.items() if f in workload.operations]
+        if workload.final_f == "txn" or any(generation_of(key) is not None for key in used):
+            usual = [] if used else usual
+        return [*dict.fromkeys([*usual, *self._thin_out(used), *(self.wanted if self._is_followed else ())])]
+
+    def _thin_out(self, keys: list[Any]) -> list[Any]:
+        """Leaves out most keys of transactions in a followed run, where each generation has thousands of them."""
+        if not self._is_followed or self._test.workload.final_f != "txn":
+            return keys
+        return keys[:: max(1, -(-len(keys) // TRANSACTION_KEYS_MAX))]

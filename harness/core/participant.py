@@ -1,0 +1,74 @@
+"""A participant takes part in some runs, besides the clients and the nemesis. The runner knows only this class."""
+
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+
+from sunder.harness.core.session import Session
+from sunder.history.generator import Generator
+
+
+class Participant:
+    """Does something before, during or after the rounds of a run. The runner calls the methods in this order."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        """Whether it takes part in this run."""
+        return True
+
+    async def set_up(self) -> None:
+        """The nodes serve requests, and no client has begun."""
+
+    def running(self) -> AbstractAsyncContextManager[None]:
+        """Returns a context that lasts for all rounds."""
+        return nullcontext()
+
+    def delay_faults(self, faults: Generator) -> Generator:
+        """Returns the faults of a round, which it may hold back."""
+        return faults
+
+    async def wind_down(self) -> None:
+        """The last fault has ended, and the nodes begin to recover."""
+
+    async def examine(self) -> None:
+        """The nodes have recovered. No final read has changed them yet."""
+
+    async def finish(self) -> None:
+        """All final reads have ended."""
+
+
+class Participants(Participant):
+    """All participants of a run. Each method calls them in order."""
+
+    def __init__(self, session: Session, kinds: Iterable[type[Participant]]) -> None:
+        self._all = [kind(session) for kind in kinds if kind.is_needed(session)]
+
+    async def set_up(self) -> None:
+        for each in self._all:
+            await each.set_up()
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        async with AsyncExitStack() as stack:
+            for each in self._all:
+                await stack.enter_async_context(each.running())
+            yield
+
+    def delay_faults(self, faults: Generator) -> Generator:
+        for each in self._all:
+            faults = each.delay_faults(faults)
+        return faults
+
+    async def wind_down(self) -> None:
+        for each in self._all:
+            await each.wind_down()
+
+    async def examine(self) -> None:
+        for each in self._all:
+            await each.examine()
+
+    async def finish(self) -> None:
+        for each in self._all:
+            await each.finish()

@@ -1,0 +1,73 @@
+"""Proves that the user's client can use a new key, before any key retires. Otherwise, the run keeps its first keys.
+
+For example, `set_up` may have created a row for each key, and writes of other keys may do nothing.
+"""
+
+from contextlib import closing
+from itertools import islice
+from typing import Any
+
+from sunder.harness.core.keys import can_retire
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.rounds.reads import RETRY_NS, Unrecorded, ask_for
+from sunder.harness.core.session import Session
+from sunder.history.generator import SECOND, Ask, sequence
+from sunder.history.op import READER, SAME_KEYS, Op
+from sunder.workloads.keys import in_generation
+
+GENERATION = 999_999_999
+"""No run reaches this generation."""
+
+OPERATIONS_MAX = 40
+WRITES = 3
+PATIENCE_NS = 5 * SECOND
+"""How long a write may need until a read through any node shows it."""
+
+
+class NewKeyProof(Participant):
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        # A database with an inspector would find these keys, and the history would not explain them.
+        return session.keys.lifetime is not None and session.database.read_every_node
+
+    async def set_up(self) -> None:
+        for part in self._session.parts():
+            if can_retire(part.workload) and (key := await _find_unusable_key(part)):
+                self._session.keys.fix()
+                self._session.recorder.observe(SAME_KEYS, f"no read showed a write of the new key {key}")
+                return
+
+
+async def _find_unusable_key(session: Session) -> str:
+    """Writes new keys as the workload does. Returns "" as soon as a read shows this, and otherwise one of the keys."""
+    world, workload = session.world, session.workload
+    asks = islice(sequence(workload.generator(session.test.workload_options), session.draw), OPERATIONS_MAX)
+    moved = (in_generation(ask, GENERATION) for ask in asks)
+    writes = [(ask, key) for ask in moved if (key := _find_written_key(ask, workload.final_f))][:WRITES]
+    if not writes:
+        return ""
+    end_ns = world.now_ns() + PATIENCE_NS
+    with closing(Unrecorded(session)) as own:
+        while world.now_ns() < end_ns:
+            for node in world.nodes:
+                for ask, key in writes:
+                    await own.perform(session, node, READER, ask)
+                    found = await own.perform(session, node, READER, ask_for(session, key))
+                    blank = await own.perform(session, node, READER, ask_for(session, f"{key}9"))
+                    if found.type == "ok" and _show(found) not in (None, [], _show(blank)):
+                        return ""
+                    if found.type != "ok":  # each further read would probably fail as well
+                        break
+            await world.sleep(RETRY_NS)
+    return writes[0][1]
+
+
+def _find_written_key(ask: Ask, final_f: str) -> str:
+    if ask.f == "txn":
+        return next((key for f, key, _ in ask.value if f != "r"), "")
+    is_write = ask.f != final_f and ask.f not in ("delete", "remove", "cas")
+    return ask.key if is_write else ""
+
+
+def _show(read: Op) -> Any:
+    return read.value[0][2] if read.f == "txn" and read.type == "ok" else read.value

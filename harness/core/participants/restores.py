@@ -1,0 +1,21 @@
+"""Records whether each restore has brought back the marker of its backup."""
+
+import msgspec
+
+from sunder.harness.core.cluster.backup import restored_markers
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.session import Session
+from sunder.history.op import BACKUP
+
+
+class Restores(Participant):
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return BACKUP in session.test.families
+
+    async def finish(self) -> None:
+        session = self._session
+        absent = await session.world.absent()
+        present = [node for node in session.world.nodes if node not in absent]
+        for marked in await restored_markers(session.cluster, present):
+            session.recorder.observe("restored", msgspec.to_builtins(marked))

@@ -1,1 +1,0 @@
-"""The phases of a run, in the order in which `runner.py` calls them."""

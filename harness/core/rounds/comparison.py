@@ -1,0 +1,290 @@
+"""Compares the replicas after a round, until all of them agree.
+
+`KeyComparison` reads keys through every node. At the end of a run, it also gives late writes the time to arrive, so that the
+final reads do not report them as lost. The answers may be stale, so they are no reads of clients in the history.
+`InspectedComparison` asks a database that shows its replicas.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.health.agreement import Round, describe_keys
+from sunder.checkers.registers.overwrites import UNORDERED
+from sunder.harness.core.rounds.reads import Unrecorded, ask_for, count_readers
+from sunder.harness.core.rounds.stopwatch import PAUSE_NS_MIN, Stopwatch
+from sunder.harness.core.session import Session
+from sunder.history.op import PROBE, READER, Op
+
+PATIENCE_NS = 8_000_000_000
+"""How long to wait for agreement after all nodes are back, even if the database does not guarantee it."""
+
+CONFIRMATIONS = 2
+"""If agreement is guaranteed, the number of looks in a row at which the nodes must agree on a key."""
+
+CONFIRMATIONS_AFTER_DIFFERENCE = 8
+"""The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
+whenever the key differs again."""
+
+
+class Comparison:
+    """Compares the replicas while the nodes recover. `run` does not give up before `nodes_are_back` was called."""
+
+    def __init__(self, session: Session, stopwatch: Stopwatch | None) -> None:
+        self._session, self._world, self._stopwatch = session, session.world, stopwatch
+        self._began_ns = session.world.now_ns()
+        self._recovered_ns: int | None = None
+        self._guarantees = session.database.guarantees_by_checker(session.workload)
+        self._judged = {*filter(self._guarantees.get, self._guarantees), *session.test.checker_names}
+        self.must_agree = "convergence" in self._judged
+        self.patience_ns = PATIENCE_NS
+        self.difference = ""
+        """What still differed when `run` ended."""
+
+    def nodes_are_back(self) -> None:
+        self._recovered_ns = self._world.now_ns()
+
+    async def run(self) -> None:
+        """Compares until the replicas agree or the time is over. Records the convergence time if there is a stopwatch."""
+
+    def _is_late(self, *, is_judged: bool) -> bool:
+        if self._recovered_ns is None:
+            return False
+        parameters: Mapping[str, Any] = self._guarantees.get("convergence") or {}
+        # Continue a little after the limit, because only a difference after the limit proves a violation.
+        allowed_ns = max(self._session.test.recovery_ns, parameters.get("seconds_max", 0) * 1.2e9)
+        return self._world.now_ns() >= max(
+            self._recovered_ns + self.patience_ns, self._began_ns + allowed_ns * is_judged
+        )
+
+
+class InspectedComparison(Comparison):
+    """Asks the inspector which parts of the data differ.
+
+    If the cluster `is_loaded`, new writes keep making differences. Then each part only has to be equal once.
+    """
+
+    def __init__(self, session: Session, stopwatch: Stopwatch, *, is_loaded: bool, is_last: bool) -> None:
+        super().__init__(session, stopwatch)
+        self._watch, self._is_loaded, self._is_last = stopwatch, is_loaded, is_last
+        self.must_agree = session.database.converges or bool(session.test.convergence_max_seconds)
+
+    async def run(self) -> None:
+        world, watch, upper_ns = self._world, self._watch, None
+        differing: set[str] | None = None
+        while True:
+            looked_ns, is_over = world.now_ns(), await self._is_over()
+            if (found := await self._session.inspector.find_differences()) is not None:
+                differing = differing & {*found} if differing and self._is_loaded else {*found}
+                more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
+                self.difference = (
+                    f"the replicas of {min(differing)}{more} still differed" if differing else ""
+                )
+                watch.note_look(len(differing), self.difference)
+                if not differing:
+                    upper_ns = watch.measure_agreement(world.now_ns())
+                    break
+                watch.note_difference(looked_ns)
+            if is_over:
+                break
+            await world.sleep(watch.pause_ns)
+        watch.record(upper_ns, "token ranges", world.nodes)
+
+    async def _is_over(self) -> bool:
+        if self._recovered_ns is None:
+            return False
+        if self._is_last or self._is_late(is_judged=self.must_agree):  # the last recovery has its own rules
+            return True
+        return not self.must_agree and (self._is_loaded or await self._session.inspector.is_settled())
+
+
+def _answer_of(read: Op) -> Any:
+    """Returns what a final read has found, in a form that can be compared. Siblings come in any order."""
+    if read.f == "txn":
+        return read.value[0][2]
+    return sorted(read.value, key=str) if read.f == "get" else read.value
+
+
+@dataclass
+class _Key:
+    """What the nodes have answered for one key."""
+
+    part: Session
+    """The session of the key's workload."""
+    name: str
+    needed: int
+    """The number of looks at which the nodes must agree."""
+    agreed: int = 0
+    """The number of looks in a row at which they did."""
+    since_ns: int = 0
+    """The time at which the first of these looks had read the key."""
+    differs: bool = False
+    lacks_write: bool = False
+    """Whether the nodes agree, but an acknowledged write is missing. It may still arrive."""
+    answers: dict[str, Any] = field(default_factory=dict[str, Any])
+
+
+class KeyComparison(Comparison):
+    """Compares the nodes' answers for some keys. Each key comes with the session of its workload.
+
+    It waits for the `expected` nodes. Any other node may refuse reads, as a standby does.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        stopwatch: Stopwatch | None,
+        keys: Sequence[tuple[Session, str]],
+        expected: Collection[str] = (),
+    ) -> None:
+        super().__init__(session, stopwatch)
+        self.judges_losses = (
+            "lost_writes" in self._judged and self._guarantees.get("lost_writes") != UNORDERED
+        )
+        self._is_judged = self.must_agree
+        self._expected = expected
+        self._keys = [_Key(part, key, 1) for part, key in keys]
+        self._lacks_write: Callable[[Any, Sequence[Any]], bool] = lambda key, values: False
+        self._own = Unrecorded(session)
+        self._serving: list[str] = []
+        """The nodes that have answered a read."""
+        self._errors: dict[str, str | None] = {}
+        """Says for each node why its last answers are missing."""
+        self._differed_ns = 0
+        self._has_agreed = False
+
+    def await_writes(self, lacks_write: Callable[[Any, Sequence[Any]], bool]) -> None:
+        """Also waits while the nodes agree on values that lack an acknowledged write. It may still arrive."""
+        self._lacks_write, self._is_judged = lacks_write, True
+
+    @property
+    def differing_keys(self) -> list[str]:
+        return [key.name for key in self._keys if key.differs]
+
+    @property
+    def silent(self) -> dict[str, str | None]:
+        """The expected nodes that did not answer, each with its error."""
+        return {node: error for node, error in self._errors.items() if node in self._expected}
+
+    async def run(self) -> None:
+        world, watch, attempts = self._world, self._stopwatch, 0
+        for key in self._keys if self._is_judged else ():
+            key.needed = CONFIRMATIONS
+        with closing(self._own):
+            while True:
+                attempts += self._recovered_ns is not None
+                await self._find_serving_nodes()
+                await self._look([key for key in self._keys if key.agreed < key.needed or key.lacks_write])
+                self._has_agreed = all(key.agreed >= key.needed for key in self._keys)
+                complete = len(self._serving) == len(world.nodes) or (attempts > 1 and not self.silent)
+                settled = self._has_agreed and not any(key.lacks_write for key in self._keys)
+                self.difference = describe_keys(self._summarize()) if self.differing_keys else ""
+                if watch:
+                    watch.note_look(len(self.differing_keys), self.difference)
+                if complete and (settled or not self._serving):
+                    break
+                if self._is_late(is_judged=self._is_judged or bool(self.silent)):
+                    break
+                confirms = not self._has_agreed and all(key.agreed for key in self._keys)
+                await world.sleep(watch.pause_ns if watch and not confirms else PAUSE_NS_MIN)
+        if watch:
+            written = self._session.keys.written_ns
+            times = (watch.measure_agreement(key.since_ns, written.get(key.name, 0)) for key in self._keys)
+            watch.record(max(times) if self._has_agreed else None, "keys", tuple(self._serving))
+
+    async def _find_serving_nodes(self) -> None:
+        """Tries the nodes that have not answered yet. If one of them does, all keys must be compared again."""
+        silent = [node for node in self._world.nodes if node not in self._serving]
+        answers = await asyncio.gather(*(self._read(node, self._keys[:1]) for node in silent))
+        if new := [node for node, answered in zip(silent, answers, strict=True) if answered]:
+            self._serving = [node for node in self._world.nodes if node in (*self._serving, *new)]
+            for key in self._keys:
+                key.agreed = 0
+
+    async def _look(self, keys: Sequence[_Key]) -> None:
+        began_ns = self._world.now_ns()
+        read = await asyncio.gather(*(self._read(node, keys) for node in self._serving))
+        for at, key in enumerate(keys):
+            got = {node: each[at] for node, each in zip(self._serving, read, strict=True) if at in each}
+            if not got:
+                continue
+            answers = {node: _answer_of(done) for node, done in got.items()}
+            first = next(iter(answers.values()))
+            equal = all(answer == first for answer in answers.values())
+            changed = key.agreed > 0 and first not in key.answers.values()
+            key.differs, key.answers = changed or not equal, answers
+            key.lacks_write = (
+                equal and key.part.workload.final_f == "get" and self._lacks_write(key.name, first)
+            )
+            if self._stopwatch and (key.differs or key.lacks_write):
+                # If only the value has changed, it was old at the first look that agreed.
+                seen_ns = key.since_ns if equal and not key.lacks_write else began_ns
+                self._stopwatch.note_difference(seen_ns, self._session.keys.written_ns.get(key.name, 0))
+            if key.differs:
+                self._differed_ns = began_ns
+                if self._is_judged:
+                    key.needed = max(CONFIRMATIONS_AFTER_DIFFERENCE, key.needed * (2 if key.agreed else 1))
+                key.agreed = 0
+            elif len(got) == len(self._serving):
+                key.since_ns = key.since_ns if key.agreed else max(done.time for done in got.values())
+                key.agreed += 1
+
+    async def _read(self, node: str, keys: Sequence[_Key]) -> dict[int, Op]:
+        """Reads keys through a node. Returns the completion of each successful read, by the position of its key."""
+        waiting, found = enumerate(keys), dict[int, Op]()
+        limit_seconds = self._session.database.last_read_seconds
+        stop_ns = self._world.now_ns() + limit_seconds * 1e9
+        if keys:
+            self._errors.pop(node, None)
+
+        async def work(number: int) -> None:
+            for at, key in waiting:
+                if self._world.now_ns() >= stop_ns:
+                    self._errors[node] = f"it had answered only some keys after {limit_seconds:g} s"
+                    return
+                ask = ask_for(key.part, key.name, final=True)
+                done = await self._own.perform(key.part, node, f"{READER}-{node}/{number}", ask)
+                if done.type != "ok":
+                    self._errors[node] = done.error
+                    return  # each further read would probably fail as well
+                found[at] = done
+                self._session.report_progress()
+
+        await asyncio.gather(*map(work, range(count_readers(self._session, len(keys)))))
+        return found
+
+    def _summarize(self) -> Round:
+        differing = [key for key in self._keys if key.differs]
+        behind = set[str]()
+        for key in differing:
+            texts = {node: repr(answer) for node, answer in key.answers.items()}
+            (usual, _), *_ = Counter(texts.values()).most_common(1)
+            behind |= {node for node, text in texts.items() if text != usual}
+        return Round(
+            keys=len(self._keys),
+            nodes=tuple(self._serving),
+            differing=len(differing),
+            behind=tuple(sorted(behind)),
+            example=str(differing[0].name) if differing else "",
+            differed_ns=self._differed_ns,
+            agreed_ns=max((key.since_ns for key in self._keys), default=0) if self._has_agreed else None,
+            empty=all(each in (None, [], {}) for key in self._keys for each in key.answers.values()),
+        )
+
+    def record_summary(self) -> None:
+        """Records how the comparison at the end of the run has ended, and which nodes did not answer."""
+        recorder = self._session.recorder
+        recorder.observe("agreement", msgspec.to_builtins(self._summarize()))
+        for node, error in self._errors.items():
+            asked = recorder.invoke(Op(PROBE, "invoke", "answer", node=node))
+            recorder.complete(asked.complete_as("fail", error=error))
+
+    def record_differences(self) -> None:
+        for key in self._keys:
+            for node, answer in key.answers.items() if key.differs else ():
+                self._session.recorder.observe("answer", answer, key.name, node)

@@ -1,0 +1,353 @@
+"""The first half of a round: clients send operations while faults strike."""
+
+import math
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+import msgspec
+
+from sunder.checkers.health.availability import OK_SHARE_MIN
+from sunder.harness.core.cluster.own_load import shape_load
+from sunder.harness.core.following import is_long
+from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.session import Session
+from sunder.harness.core.workers.pool import Pool, choose_launcher
+from sunder.history.generator import (
+    MS,
+    NEVER,
+    SECOND,
+    Context,
+    Generator,
+    Step,
+    any_of,
+    as_long_as,
+    time_limit,
+    wait_until,
+)
+from sunder.history.op import SHARED_PROCESS
+from sunder.nemeses.fault import Settle
+from sunder.nemeses.plan import SERVED_SHARE
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule, split_round
+
+T = TypeVar("T")
+
+GRACE_NS = 5 * SECOND
+"""How long to wait for the last operations."""
+
+LATENESS_NS_MAX = 750 * MS
+LATENESS_SHARE = 0.15
+"""How late a fault on real nodes may be before it delays the later ones: this share of the interval, but at most this
+time. Each injection takes a moment."""
+
+TICK_NS = 1
+"""A step waits this long after the answer that it has waited for. Otherwise, a replay could change their order."""
+
+LAG_EVENTS_MAX = 60_000
+"""At the highest rate, clients wait while the judge is this many events behind."""
+
+SERVED_MIN, SERVED_MAX = 5, 100
+"""The limits for the number of operations that must succeed before the faults of a round strike."""
+
+SHARE_MIN, CATCH_UP_NS_MAX = 3 * OK_SHARE_MIN, 8 * SECOND
+"""After long outages, clients get up to this much time, until this share of all operations so far has succeeded."""
+
+SLOW_NS = SECOND
+"""A database may be slower than the planned rate. So this long after the first success, SERVED_MIN operations suffice."""
+
+OUTAGE_NS_MIN, OUTAGE_OPERATIONS = 100 * MS, 20
+"""Clients have no service if no write has succeeded for this time, and for the time of this many operations."""
+
+
+class _Continued:
+    """A generator that keeps its place from one round to the next."""
+
+    def __init__(self, generator: Generator) -> None:
+        self._generator = generator
+
+    def op(self, ctx: Context) -> Step | None:
+        if (step := self._generator.op(ctx)) is None:
+            return None
+        ask, self._generator = step
+        return ask, self
+
+
+class Load:
+    """The clients and the faults of a run. Call `run_round` until it returns False, and then `finish`."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._nemesis, self._now_ns = session, session.nemesis, session.world.now_ns
+        self._test = test = session.test
+        self.is_continuous = session.follower is not None and is_long(test)
+        """Whether clients go on between the rounds, as in a soak."""
+        self.stopped_ns = 0
+        """When the clients last began to rest."""
+        self.rounds = 0
+        """The number of rounds that have begun."""
+        _, self._until_seconds = next(session.seeds)
+        self._replayed = sorted(test.schedule.ops if test.schedule else (), key=_find_place)
+        """The operations of a replay that have not begun."""
+        self._operations: Generator = any_of()
+        self._delay: Callable[[Generator], Generator] = lambda faults: faults
+        self._is_striking, self._limit_ns = False, NEVER
+        self._aiming: Any = None
+        launcher, self._obstacle = choose_launcher(test)
+        self._pool = Pool(session, launcher, self._is_judge_behind) if launcher else None
+        self._interpreter = Interpreter(
+            session.world,
+            any_of(),
+            session.invoker,
+            session.nemesis,
+            session.recorder,
+            concurrency=test.concurrency,
+            draw=session.draw,
+            grace_ns=GRACE_NS,
+            # Allow more time for faults, because some of them wait until all replicas agree.
+            nemesis_grace_ns=GRACE_NS + test.recovery_ns,
+            is_unpaced=test.rate == math.inf and test.schedule is None,
+            stopping=session.stopping,
+        )
+
+    @asynccontextmanager
+    async def preparing_clients(self) -> AsyncGenerator[None]:
+        """Loads the code of clients that run in processes while the nodes start. Ends all clients in any case."""
+        try:
+            if self._pool:
+                self._pool.prepare()
+            yield
+        finally:
+            self._interpreter.close()
+            if self._pool:
+                self._pool.close()
+
+    async def start(self, delay: Callable[[Generator], Generator]) -> None:
+        """Starts the clients. `delay` may hold back faults."""
+        session, test = self._session, self._test
+        await self._nemesis.targets.look()
+        self._aiming = session.world.spawn(self._nemesis.targets.watch(), name="targets")
+        self._delay = delay
+        if self._obstacle:
+            session.recorder.observe(SHARED_PROCESS, self._obstacle)
+        if test.schedule is not None:
+            return
+        client, faults = test.database.chosen_client(), self._nemesis.active_families
+        operations = session.keys.retire_during(
+            shape_load(test.workload, test.workload_options, client, faults)
+        )
+        self._operations = self._pool.hand_out(operations) if self._pool else _Continued(operations)
+        if self._pool:
+            await self._pool.start()
+
+    @property
+    def has_more_rounds(self) -> bool:
+        """Whether faults or operations are left after the present round."""
+        test, nemesis = self._test, self._nemesis
+        if nemesis.remaining or self._replayed:
+            return True
+        return test.schedule is None and not test.has_own_rounds and nemesis.planned_ns < test.time_ns
+
+    async def run_round(self) -> bool:
+        """Lets clients work while the faults of the next round strike. Returns whether the round must now settle.
+
+        Returns False after the last round, and if the run cannot go on.
+        """
+        if self._interpreter.is_stopped or (self.rounds and not self.has_more_rounds):
+            return False
+        self.rounds += 1
+        if self._test.schedule is not None:
+            await self._interpreter.advance(self._delay(self._replay_round(self._test.schedule)))
+        elif not await self._await_service():
+            seconds = f"{self._patience_ns / SECOND:g}"
+            return self.end_early(
+                f"clients were not served for {seconds} s before the faults of round {self.rounds}"
+            )
+        elif not await self._strike():
+            return self.end_early(f"the faults of round {self.rounds} did not end in time")
+        await self._end_round()
+        return self._must_settle()
+
+    async def beside(self, checks: Awaitable[T]) -> T:
+        """Returns the result of the checks after a round. In a soak, the clients go on meanwhile."""
+        if not self.is_continuous:
+            return await checks
+        task = self._session.world.spawn(_wait(checks), name="settle")
+        try:
+            await self._work(wait_until(lambda _: task.done()))
+            return await task
+        finally:
+            task.cancel()
+
+    def end_early(self, reason: str) -> bool:
+        """Records why the remaining rounds are left out. Returns False."""
+        if not self._interpreter.is_stopped:
+            self._nemesis.record_left_out(reason)
+            self._interpreter.stop()
+        return False
+
+    async def finish(self) -> None:
+        """Waits for the open operations, and closes the clients."""
+        session = self._session
+        if self._test.schedule is None and not self._interpreter.is_stopped:
+            self._nemesis.record_left_out()
+        session.errors.extend(await self._interpreter.run())
+        if self._pool:
+            await self._pool.finish(GRACE_NS)
+        self._aiming.cancel()
+        self.stopped_ns = self._now_ns()
+        # Return to the run's first seed, which decides the operations after the heal. A replay has only this seed, and
+        # must choose the same operations.
+        session.draw.reseed(self._test.seed)
+
+    def continue_with_next_seed(self) -> None:
+        """Changes to the next seed of the run, if its time has come. That seed decides all later operations and faults.
+
+        Called at each observation, because a separate timer would change the timing of an emulated machine even before
+        it expires.
+        """
+        session, nemesis = self._session, self._nemesis
+        if self._now_ns() / 1e9 < self._until_seconds:
+            return
+        seed, self._until_seconds = next(session.seeds)
+        if session.recorder.phase != "safety":
+            return
+        session.draw.reseed(seed)
+        nemesis.replan(plan_faults(self._test, seed, nemesis.planned_ns), nemesis.planned_ns)
+        if self._is_striking:
+            self._interpreter.generator = self._make_round()
+
+    # One round
+
+    async def _await_service(self) -> bool:
+        """Lets clients work until they are served, and moves the round's faults behind that. False if they are not served.
+
+        A run with fixed times begins without waiting.
+        """
+        if self.rounds == 1 and not self._test.has_own_rounds:
+            return True
+        is_served = self._watch_service()
+        await self._work(wait_until(lambda _: is_served(), self._now_ns() + self._patience_ns))
+        if first := self._nemesis.remaining[:1]:
+            self._nemesis.lag_ns = max(self._nemesis.lag_ns, self._now_ns() + TICK_NS - first[0].time)
+        return is_served()
+
+    async def _strike(self) -> bool:
+        """Injects and heals the faults of a round. Returns False if the time limit has cut them off."""
+        test, (faults, end) = self._test, split_round(self._nemesis.remaining)
+        began_ns, ends_ns = self._now_ns(), (end.time if end else test.time_ns) + self._nemesis.lag_ns
+        # A slow machine makes a round longer. But a fault that hangs must not hold up the run forever.
+        slack_ns = GRACE_NS + (test.recovery_ns + self._session.world.restart_ns) * len(faults)
+        self._limit_ns = max(ends_ns, began_ns + test.time_ns * (end is None)) + slack_ns
+        self._is_striking = True
+        await self._interpreter.advance(self._make_round())
+        self._is_striking = False
+        if end is None and self.rounds == 1:  # the preparations must not shorten the load
+            await self._work(wait_until(lambda _: False, began_ns + test.time_ns))
+        return self._now_ns() < self._limit_ns
+
+    def _make_round(self) -> Generator:
+        test, (faults, end) = self._test, split_round(self._nemesis.remaining)
+        is_real = not test.world.simulated
+        timetable = follow_schedule(
+            Schedule(faults=tuple(faults), end=end.time if end else test.time_ns),
+            lag_ns=self._nemesis.lag_ns,
+            unhurried=is_real and test.script is None,
+            lateness_max_ns=self._lateness_ns if is_real else NEVER,
+        )
+        lead = time_limit(self._limit_ns - self._now_ns(), self._delay(timetable))
+        return lead if self._is_quiet(end) else as_long_as(lead, self._operations)
+
+    async def _end_round(self) -> None:
+        """Lets clients work until the last heal has completed. An outage must end first too, or its length would be unknown."""
+        recorder, end = self._session.recorder, split_round(self._nemesis.remaining)[1]
+        limit_ns = self._now_ns() + self._interpreter.nemesis_grace_ns + self._session.world.restart_ns
+        idle = wait_until(lambda _: not self._interpreter.is_nemesis_busy, limit_ns)
+        if self._test.schedule is not None or self._is_quiet(end):
+            await self._interpreter.advance(idle)
+        else:
+            await self._work(idle)
+            if end is not None and not self._nemesis.standing:
+                gap_ns = max(OUTAGE_NS_MIN, OUTAGE_OPERATIONS * SECOND / self._test.rate)
+                end_ns = self._now_ns() + self._patience_ns
+                await self._work(wait_until(lambda ctx: ctx.time - recorder.served_ns <= gap_ns, end_ns))
+            if end is not None:
+                await self._work(wait_until(lambda _: False, self._now_ns() + TICK_NS))
+        self.stopped_ns = self._now_ns()
+
+    def _must_settle(self) -> bool:
+        if self._interpreter.is_stopped or not any(
+            isinstance(e.fault, Settle) for e in self._nemesis.remaining[:1]
+        ):
+            return False
+        if self._interpreter.is_nemesis_busy:
+            return self.end_early(f"the last heal of round {self.rounds} did not complete")
+        return True
+
+    def _replay_round(self, schedule: Schedule) -> Generator:
+        """Returns the next round of a schedule. If the checks before it took longer than in the original, it begins later."""
+        faults, end = split_round(self._nemesis.remaining)
+        count = bisect_left(self._replayed, _find_place(end), key=_find_place) if end else len(self._replayed)
+        ops, self._replayed = self._replayed[:count], self._replayed[count:]
+        part = msgspec.structs.replace(
+            schedule, ops=tuple(ops), faults=tuple(faults), end=end.time if end else schedule.end
+        )
+        first_ns = min((each.time for each in (*ops[:1], *faults[:1])), default=part.end)
+        self._nemesis.lag_ns = max(0, self._now_ns() - first_ns) if self.rounds > 1 else 0
+        return follow_schedule(part, lag_ns=self._nemesis.lag_ns)
+
+    async def _work(self, lead: Generator) -> None:
+        await self._interpreter.advance(as_long_as(lead, self._operations))
+
+    def _is_quiet(self, end: TimedFault | None) -> bool:
+        return end is not None and end.fault == Settle(quiet=True) and not self.is_continuous
+
+    @property
+    def _patience_ns(self) -> int:
+        return max(self._test.recovery_ns, CATCH_UP_NS_MAX + SLOW_NS)
+
+    @property
+    def _lateness_ns(self) -> int:
+        test = self._test
+        return (
+            LATENESS_NS_MAX if test.script else min(LATENESS_NS_MAX, int(test.interval_ns * LATENESS_SHARE))
+        )
+
+    def _is_judge_behind(self) -> bool:
+        """Whether clients without pauses must wait for the judge."""
+        follower = self._session.follower
+        if follower is None or self._test.rate != math.inf:
+            return False
+        return self._session.keys.events - follower.events > LAG_EVENTS_MAX
+
+    def _watch_service(self) -> Callable[[], bool]:
+        """Returns a function that says whether clients have been served from now on.
+
+        Reads alone do not count. Nor do writes alone: each kind of operation must get half of its usual share.
+        """
+        recorder, now_ns, test = self._session.recorder, self._now_ns, self._test
+        before, writes = recorder.served.copy(), recorder.writes
+        planned = min(max(SERVED_MIN, test.rate * test.interval_ns / SECOND * SERVED_SHARE), SERVED_MAX)
+        began_ns = NEVER
+
+        def is_served() -> bool:
+            nonlocal began_ns
+            since = recorder.served - before
+            began_ns = min(began_ns, now_ns()) if since else NEVER
+            needed = planned if now_ns() - began_ns < SLOW_NS else SERVED_MIN
+            shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
+            has_written = recorder.writes > writes or not writes
+            is_behind = recorder.counts["ok"] < SHARE_MIN * sum(recorder.counts.values())
+            if is_behind and now_ns() - began_ns < CATCH_UP_NS_MAX:
+                return False
+            return since.total() >= needed and has_written and all(since[f] >= n for f, n in shares.items())
+
+        return is_served
+
+
+def _find_place(event: Any) -> tuple[int, int]:
+    return event.time, event.order
+
+
+async def _wait(checks: Awaitable[T]) -> T:
+    return await checks

@@ -1,0 +1,149 @@
+"""The second half of a round: the cluster recovers from its faults, and sunder examines it.
+
+The victims are asked first, because a node that has just come back is the most likely to give a stale answer. Then sunder
+waits for service, compares all members, and reads the keys of this round and some older ones.
+"""
+
+from sunder.harness.core.guarantees import compares_replicas
+from sunder.harness.core.keys import can_retire
+from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
+from sunder.harness.core.rounds.load import Load
+from sunder.harness.core.rounds.reads import audit
+from sunder.harness.core.rounds.stopwatch import Stopwatch
+from sunder.harness.core.session import Session
+from sunder.history.cluster_state import EXITED
+from sunder.history.generator import SECOND
+from sunder.nemeses.fault import Evidence
+
+MECHANISM = "healed what was broken, waited for all nodes, and compared them"
+
+KEYS_MAX = 100
+"""The most keys that are compared and read after a round."""
+
+VICTIM_KEYS = 3
+"""The number of keys that each victim is asked for."""
+
+SHORT_PATIENCE_NS = SECOND
+"""How long to wait for agreement that is not guaranteed, once it has failed to come."""
+
+
+class Examiner:
+    """Examines the cluster after each round."""
+
+    def __init__(self, session: Session, load: Load) -> None:
+        self._session, self._load = session, load
+        self._patience_ns = PATIENCE_NS
+        self._timed = 0
+        """The last round that has a convergence time."""
+
+    async def settle(self) -> None:
+        """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
+        session, load = self._session, self._load
+        evidence = await load.beside(session.nemesis.settle(self._examine))
+        session.keys.end_round()
+        if problem := evidence.after.get("problem"):
+            load.end_early(f"after round {load.rounds}, {problem}")
+        elif session.test.fail_fast and await self._has_crashed():
+            session.stopping.set()
+
+    def start_stopwatch(self) -> Stopwatch | None:
+        """Returns the stopwatch for the present round. Returns None if the round has had one."""
+        load, timed = self._load, self._timed
+        self._timed = load.rounds
+        return Stopwatch(self._session, load.rounds, load.stopped_ns) if load.rounds > timed else None
+
+    async def _examine(self) -> Evidence:
+        session, world = self._session, self._session.world
+        began_ns, stopwatch = world.now_ns(), self.start_stopwatch()
+        assert stopwatch is not None, self._load.rounds
+        # After the last round, reads could repair what the examination at the end must see.
+        parts = [part for part in session.parts() if can_retire(part.workload) and self._load.has_more_rounds]
+        keys = [(part, self._choose_keys(part)) for part in parts]
+        comparison = self._choose_comparison(stopwatch)
+        tasks = [
+            world.spawn(audit(part, own[:VICTIM_KEYS], [node]), name="victim")
+            for node in dict.fromkeys(reversed(session.nemesis.victims))
+            for part, own in keys
+        ]
+        tasks.append(world.spawn(comparison.run(), name="comparison"))
+        try:
+            problem = await self._await_nodes(stopwatch)
+            comparison.nodes_are_back()
+            for task in tasks:
+                await task
+        finally:
+            for task in tasks:
+                task.cancel()
+        problem = problem or self._judge(comparison)
+        read = 0
+        for part, own in () if problem else keys:
+            read += len(own) - len(await audit(part, own))
+        found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
+        found |= {"problem": problem} if problem else {}
+        return Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
+
+    def _choose_keys(self, part: Session) -> list[str]:
+        return part.keys.choose_for_round(part.workload, KEYS_MAX, is_loaded=self._load.is_continuous)
+
+    def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:
+        session, cluster = self._session, self._session.cluster
+        parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
+        comparison = Comparison(session, stopwatch)
+        if keys := [(part, key) for part in parts for key in self._choose_keys(part)]:
+            # If every node has served reads before the first fault, none of them is a standby.
+            formed, members = cluster.formation.first, {*session.world.nodes} - cluster.unusable
+            is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
+            comparison = KeyComparison(session, stopwatch, keys, members if is_symmetric else ())
+        elif session.inspector.sees_differences:
+            is_loaded = self._load.is_continuous
+            comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
+        comparison.patience_ns = self._patience_ns
+        return comparison
+
+    async def _await_nodes(self, stopwatch: Stopwatch) -> str:
+        """Waits until all nodes serve clients, and the cluster has formed. Returns what is wrong if that takes too long."""
+        session, world = self._session, self._session.world
+        await start_exited_nodes(session)
+        limit_ns = max(session.test.recovery_ns, world.restart_ns)
+        end_ns = world.now_ns() + limit_ns
+        while True:
+            absent = await world.absent()
+            late = {node: why for node, why in absent.items() if why != EXITED}
+            if len(absent) == len(world.nodes) and not late:
+                return "no node was running"
+            if not late and await session.cluster.formation.has_formed():
+                return ""
+            if world.now_ns() >= end_ns:
+                break
+            await world.sleep(stopwatch.pause_ns)
+        if late:
+            return f"{', '.join(late)} did not serve clients for {limit_ns / SECOND:g} s ({next(iter(late.values()))})"
+        return f"the cluster did not form for {limit_ns / SECOND:g} s{session.cluster.formation.problem}"
+
+    def _judge(self, comparison: Comparison) -> str:
+        """Returns why the run cannot go on after this comparison, or ""."""
+        if isinstance(comparison, KeyComparison):
+            self._session.keys.wanted += comparison.differing_keys if comparison.must_agree else []
+            for node, error in comparison.silent.items():
+                return f"{node} did not answer reads for {self._session.test.recovery_time_seconds:g} s ({error})"
+        if comparison.difference and comparison.must_agree:
+            return f"{comparison.difference} when the time for the recovery was over"
+        if comparison.difference:
+            self._patience_ns = SHORT_PATIENCE_NS
+        return ""
+
+    async def _has_crashed(self) -> bool:
+        """Whether a node has exited, and neither sunder nor a declaration of the user can explain that."""
+        session = self._session
+        exits = (await session.world.processes(recovered=False)).exits
+        return not session.database.expected_exits and any(not each.cause for each in exits)
+
+
+async def start_exited_nodes(session: Session) -> None:
+    """Starts the nodes that have exited by themselves, as an operator would. The checker `crashes` judges their exits."""
+    if session.database.expected_exits or session.nemesis.restarts_nodes:
+        absent = await session.world.absent()
+        exited = (
+            node for node, why in absent.items() if why == EXITED and node not in session.cluster.unusable
+        )
+        await session.nemesis.start_again(tuple(exited))

@@ -1,0 +1,63 @@
+"""Times the convergence after a round. checkers/health/agreement.py says what the times mean."""
+
+import msgspec
+
+from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, RoundTime, Unit
+from sunder.harness.core.session import Session
+from sunder.history.generator import MS
+
+MOMENT_NS = 250 * MS
+"""If clients went on for longer after the last heal, the time counts from their last operation."""
+
+PAUSE_NS_MIN = 50 * MS
+PAUSE_SHARE = 0.04
+"""The pause between two looks at the replicas, as a share of the time so far. It decides how close the bounds are."""
+
+
+class Stopwatch:
+    """Collects the looks at the replicas after a round. `stopped_ns` is when the clients began to rest."""
+
+    def __init__(self, session: Session, number: int, stopped_ns: int) -> None:
+        nemesis = session.nemesis
+        self._session, self._number, self._stopped_ns = session, number, stopped_ns
+        self._has_tail = stopped_ns - nemesis.completed_ns > MOMENT_NS or not nemesis.ended_ns
+        self.began_ns = max(nemesis.ended_ns, stopped_ns * self._has_tail)
+        self._lower_ns = 0
+        self._what = ""
+        self._curve: list[tuple[int, int]] = []
+
+    @property
+    def pause_ns(self) -> int:
+        """The time until the next look."""
+        return max(PAUSE_NS_MIN, int((self._session.world.now_ns() - self.began_ns) * PAUSE_SHARE))
+
+    def note_look(self, differing: int, what: str) -> None:
+        """Notes how many parts of the data differ now. `what` describes them."""
+        self._curve.append((self._session.world.now_ns() - self.began_ns, differing))
+        self._what = what if differing else self._what
+
+    def note_difference(self, seen_ns: int, written_ns: int = 0) -> None:
+        """Notes that replicas differed at this time or later. `written_ns` is when the last write of this data ended."""
+        self._lower_ns = max(self._lower_ns, seen_ns - max(self.began_ns, written_ns))
+
+    def measure_agreement(self, agreed_ns: int, written_ns: int = 0) -> int:
+        """Returns how long some data took to agree. A write that hung until after the round starts the clock anew."""
+        is_late = written_ns > max(self._stopped_ns, self.began_ns)
+        return max(0, agreed_ns - (written_ns if is_late else self.began_ns))
+
+    def record(self, upper_ns: int | None, unit: Unit, nodes: tuple[str, ...]) -> None:
+        """Records the time, if these nodes were compared at all. `upper_ns` is None if they were never seen to agree."""
+        if not self._curve or len(nodes) < 2:
+            return
+        time = RoundTime(
+            round=self._number,
+            began_ns=self.began_ns,
+            after="write" if self._has_tail else "heal",
+            lower_ns=self._lower_ns,
+            upper_ns=upper_ns if upper_ns is None else max(upper_ns, self._lower_ns),
+            unit=unit,
+            nodes=nodes,
+            what=self._what,
+            curve=(*self._curve[: -1 : len(self._curve) // CURVE_MAX + 1], self._curve[-1]),
+        )
+        self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(time))

@@ -1,0 +1,240 @@
+"""A run is a series of rounds: each has its faults, its recovery, its convergence time and its reads."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import printed, refused
+from containers import node_image
+from log_store import EventualLogStore, LogStore
+
+import sunder
+from sunder.checkers.health.agreement import Bounds
+from sunder.harness.config.configuration import read_saved_settings
+from sunder.harness.results.report import agreement
+from sunder.history.op import SETTLE, is_auditor
+from sunder.nemeses import KILL, PARTITION, PAUSE
+from sunder.workloads import REGISTER
+from sunder.workloads.keys import generation_of
+
+
+def run(database: sunder.Database, faults: str | Sequence[Any] = (), **more: Any) -> sunder.Result:
+    chosen = {"script": sunder.FaultScript(faults)} if isinstance(faults, str) else {"faults": faults}
+    usual = {
+        "world": sunder.Simulator(nodes=3),
+        "workload": REGISTER,
+        "seed": 1,
+        "time_seconds": 12,
+        "rate": 50,
+    }
+    return sunder.run(sunder.Test(database=database, **usual | chosen | more))
+
+
+def list_times(result: sunder.Result) -> Sequence[Bounds]:
+    time = agreement.read_agreement(result.checks)
+    assert time is not None
+    return time.rounds
+
+
+def list_settles(result: sunder.Result) -> list[Any]:
+    return [op for op in result.history.nemesis if op.f == SETTLE]
+
+
+@pytest.fixture(scope="module")
+def result() -> sunder.Result:
+    return run(LogStore(), [KILL, PARTITION, PAUSE], time_seconds=30, nemesis_interval_seconds=1)
+
+
+def test_clients_rest_after_each_round_and_its_keys_are_read(result: sunder.Result) -> None:
+    assert result.verdict == "valid", result
+    *settles, _ = list_settles(result)
+    assert len(settles) > 5
+    for settle in settles:
+        invoked = [e for e in result.history.between(settle.index, settle.end) if e.type == "invoke"]
+        assert not any(isinstance(e.process, int) for e in invoked)
+        assert len({e.key for e in invoked if is_auditor(e.process)}) >= settle.value["after"]["keys"] > 0
+
+
+def test_the_victim_of_a_round_is_asked_first() -> None:
+    result = run(
+        LogStore(),
+        "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 2.1s, fault: settle}, {at: 3s, fault: kill, nodes: n2, for: 1s}]",
+    )
+    assert next(op.node for op in result.history.client if is_auditor(op.process)) == "n3"
+
+
+def test_some_rounds_are_quiet_and_some_faults_hit_a_recovery() -> None:
+    plan = printed(["run", "--nemesis", "pause", "--time", "300s", "--seed", "1", "--dry-run"]).out
+    assert "settle, quiet: true" in plan
+    assert plan.count("fault: settle") < plan.count("fault: pause")
+
+
+def test_a_quiet_round_has_no_operations_during_its_faults() -> None:
+    result = run(LogStore(), [PAUSE], time_seconds=30, nemesis_interval_seconds=0.5)
+    quiet = next(op for op in list_settles(result) if op.invoke.value.get("quiet"))
+    fault = next(op for op in reversed(result.history.nemesis) if op.f == "pause" and op.index < quiet.index)
+    during = result.history.between(fault.index, quiet.index)
+    assert not any(isinstance(e.process, int) and e.type == "invoke" for e in during)
+
+
+def test_a_replay_has_the_same_rounds(result: sunder.Result) -> None:
+    assert sunder.replay(result).history.events == result.history.events
+
+
+def test_only_what_is_broken_is_healed() -> None:
+    result = run(LogStore(), "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 3s, fault: pause, nodes: n2}]")
+    late = [op for op in result.history.nemesis if op.index > result.history.phases["heal"]]
+    assert [op.invoke.value for op in late] == [{"fault": "resume", "nodes": ["n2"]}]
+
+
+@pytest.mark.parametrize(("rounds", "settles"), [(1, 0), (4, 3)])
+def test_the_user_can_choose_the_number_of_rounds(rounds: int, settles: int) -> None:
+    result = run(LogStore(), [PAUSE], rounds=rounds, nemesis_interval_seconds=1)
+    assert (result.verdict, len(list_settles(result)), len(list_times(result))) == ("valid", settles, rounds)
+
+
+def test_one_node_is_tested_although_nothing_succeeds_during_its_pauses() -> None:
+    one = {"world": sunder.Simulator(nodes=1), "nemesis_interval_seconds": 1}
+    result = run(LogStore(), [PAUSE], **one)
+    assert result.verdict == "valid", result
+
+
+def test_a_member_that_is_stuck_for_a_while_is_seen_although_it_recovers() -> None:
+    stuck = EventualLogStore(defect="stuck-for-a-minute")
+    result = run(stuck, [KILL], nemesis_interval_seconds=1, recovery_time_seconds=40)
+    assert result.verdict == "unknown"
+    [said] = (each.text for each in result.obligations if each.name == "load")
+    assert (
+        said.startswith("the run ended early: after round 1, n") and "did not answer reads for 40 s" in said
+    )
+
+
+# The convergence time
+
+
+def assert_bounds(result: sunder.Result, seconds: float, error_seconds: float) -> None:
+    """The test database needs up to `error_seconds` more or less than it is told to."""
+    assert result.verdict == "valid", result
+    assert len(list_times(result)) >= 2
+    for each in list_times(result):
+        assert each.upper is not None
+        assert each.lower - error_seconds <= seconds <= each.upper + error_seconds, each
+        assert each.upper - each.lower <= max(0.3, seconds / 10), each
+
+
+@pytest.mark.parametrize("seconds", [0.2, 2, 8])
+def test_each_round_has_its_convergence_time_within_close_bounds(seconds: float) -> None:
+    late = EventualLogStore(reads="local", catch_up_ms=int(seconds * 1000))
+    assert_bounds(run(late, TWO_KILLS, time_seconds=4.001), seconds, 0.01)
+
+
+TWO_KILLS = """
+- {at: 1s, fault: kill, nodes: n2, for: 1s}
+- {at: 2s, fault: settle}
+- {at: 3s, fault: kill, nodes: n3}
+"""
+
+
+def test_the_limit_holds_for_each_round() -> None:
+    schedule = TWO_KILLS.replace("kill, nodes: n3", "pause, nodes: n3")
+    result = run(EventualLogStore(reads="local", catch_up_ms=11_000), schedule, time_seconds=4)
+    [anomaly] = result.anomalies
+    assert "must agree within 10 s of the last heal, but agreed only after 11." in anomaly.message
+    assert "in round 1" in anomaly.message and not anomaly.unproven
+
+
+def test_the_report_draws_every_round(result: sunder.Result) -> None:
+    time = agreement.read_agreement(result.checks)
+    assert time is not None
+    assert agreement.chart(time).count("<title>Round ") == len(list_settles(result))
+
+
+class LateClient(sunder.Client):
+    def open(self, node: sunder.Node) -> None:
+        self.socket = socket.create_connection((node.address, node.port), timeout=2)
+        self.file = self.socket.makefile("rw")
+
+    def ask(self, *words: Any) -> Any:
+        print(json.dumps(words), file=self.file, flush=True)
+        return json.loads(self.file.readline())
+
+    def read(self, key: str) -> Any:
+        return self.ask("get", key)
+
+    def write(self, key: str, value: Any) -> None:
+        self.ask("put", key, value)
+
+
+class Late(sunder.Database):
+    client = LateClient
+    port = 8000
+    guarantees = EventualLogStore.guarantees
+    seconds = sunder.option("how long a restarted copy waits", 0.0)
+
+    def files(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> dict[str, Path]:
+        return {"server.py": Path(__file__).with_name("late_server.py")}
+
+    def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str:
+        return f"python3 server.py {'-' if node == nodes[0] else nodes[0].address} {self.seconds}"
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.alone
+@pytest.mark.parametrize("seconds", [0.2, 2, 8])
+def test_the_convergence_time_is_measured_in_containers(seconds: float) -> None:
+    node_image()
+    result = run(Late(seconds=seconds), TWO_KILLS, world=sunder.Docker(nodes=3), time_seconds=4.001)
+    print(list_times(result))
+    assert_bounds(result, seconds, 0.05)
+
+
+# Keys that last, and keys that retire
+
+
+def test_some_keys_last_so_that_a_bug_of_old_keys_shows() -> None:
+    result = run(LogStore(defect="version-wraps"), time_seconds=40, rate=100, fail_fast=True)
+    assert result.verdict == "invalid"
+    assert all(generation_of(each.key) is None for each in result.anomalies)
+
+
+def test_retired_keys_are_compared_on_all_nodes() -> None:
+    gap = "[{at: 5s, fault: partition, between: [[n1, n2], [n3]], for: 4s}]"
+    result = run(EventualLogStore(reads="local", defect="skips-gap"), gap, time_seconds=30, fail_fast=True)
+    assert {each.kind for each in result.anomalies} >= {"diverged"}
+
+
+def test_old_keys_are_read_right_after_a_restart() -> None:
+    kill = "[{at: 7s, fault: kill, nodes: n1, for: 3s}]"
+    assert (
+        run(LogStore(defect="serves-before-replay"), kill, time_seconds=20, fail_fast=True).verdict
+        == "invalid"
+    )
+
+
+def test_no_key_retires_if_the_client_cannot_use_new_keys() -> None:
+    result = run(LogStore(defect="fixed-rows"), fail_fast=True)
+    assert result.verdict == "valid", result
+    assert not any(generation_of(op.key) for op in result.history.client)
+    [said] = (each.not_judged for each in result.checks if each.checker == "availability")
+    assert said.startswith("keys that retire, because no read showed a write of the new key")
+
+
+# Options that rounds have replaced
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "instead"), [("pace", "planned", "--rounds 1"), ("windows", "on", "--fail-fast")]
+)
+def test_a_removed_option_is_refused_with_its_replacement(
+    tmp_path: Path, name: str, value: str, instead: str
+) -> None:
+    (file := tmp_path / "old.yaml").write_text(f"{name}: {value}")
+    assert instead in refused(["run", f"--{name}", value])
+    assert instead in refused(["run", "--config", str(file)])
+    assert read_saved_settings({name: value, "keys": 3}, source="a run").keys == 3
