@@ -81,12 +81,15 @@ class Targets:
         unnamed = [node for node in mixed if node not in named]
         node = known or [*unnamed, *mixed][0]
         if group := group_of(target):
-            others = tuple(each for each in mixed if each != node)
-            if group[0] == "one":
-                others = tuple(each for each in others if each not in named) or others
+            # A node that the fault names too comes last. It may be the other side of a partition.
+            others = sorted((each for each in mixed if each != node), key=lambda each: each in named)
             sizes = {"majority": len(mixed) // 2 + 1, "minority": max(1, (len(mixed) - 1) // 2), "one": 1}
-            chosen = (node, *others) if group[1] == "with" else others
-            return {target: chosen[: sizes[group[0]]]}
+            chosen = (*[node] * (group[1] == "with"), *others)[: sizes[group[0]]]
+            spare = [each for each in unnamed if each not in chosen]
+            return {
+                target: chosen,
+                **({node: (spare[0],)} if node in chosen and node in named and spare else {}),
+            }
         # If the fault names both the target and this node, hit another node in place of the named one. Otherwise, the
         # fault would hit fewer nodes than planned.
         return {target: (node,), **({node: (unnamed[0],)} if node in named and unnamed else {})}
