@@ -79,7 +79,6 @@ class Availability:
         phases, nodes, under_faults, after_heal = (defaultdict[str, Counter[str]](Counter) for _ in range(4))
         final: defaultdict[Any, list[Operation]] = defaultdict(list)
         worked: Operation | None = None
-        has_tried = False
         served: defaultdict[str, list[Operation]] = defaultdict(list)
         """The operations of each kind that succeeded before the heal."""
         for op in history.client:
@@ -96,7 +95,6 @@ class Availability:
                 after_heal[op.f][op.type] += count
             elif at := bisect_left(begins, op.index):
                 end = windows[at - 1][1]  # the end of the last fault window that began before the operation
-                has_tried |= op.index < end
                 if op.index < end and (op.type != "ok" or op.end < end):
                     under_faults[op.f][op.type] += count
             if op.invoke.meta.get("final"):
@@ -117,9 +115,7 @@ class Availability:
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
-        # Faults may leave no chance to any operation. If clients were served before each round, and tried during its faults,
-        # then the operations before and after the faults prove the load.
-        is_in_rounds = has_tried and not history.header.config.get("faults") and _has_rounds(history)
+        is_in_rounds = _is_proved_by_rounds(history, windows)
         little = (
             untested
             or _ended_early(history)
@@ -200,9 +196,16 @@ def _explain_untested(*, worked: bool, read: bool, ended: bool) -> str:
     return "" if ended else "the history ends during the final reads"
 
 
-def _has_rounds(history: History) -> bool:
-    """Whether the run has waited for service before each burst of faults that followed a settled round."""
-    return history.header.config.get("rounds") == 0 and any(op.f == SETTLE for op in history.nemesis)
+def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bool:
+    """Whether clients were served before each round, and have tried during the faults.
+
+    Faults may leave no chance to any operation. Those before and after the faults then prove the load.
+    """
+    config = history.header.config
+    if config.get("rounds") != 0 or config.get("faults") or all(op.f != SETTLE for op in history.nemesis):
+        return False
+    during = (event for begin, end in windows for event in history.between(begin, min(end, len(history) - 1)))
+    return any(isinstance(event.process, int) and event.type == "invoke" for event in during)
 
 
 def _ended_early(history: History) -> str:

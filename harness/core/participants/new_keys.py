@@ -11,12 +11,15 @@ from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.reads import RETRY_NS, Unrecorded, ask_for
 from sunder.harness.core.session import Session
-from sunder.history.generator import SECOND, Ask, sequence
+from sunder.history.generator import SECOND, Ask, sequence, skip_operations
 from sunder.history.op import READER, SAME_KEYS, Op
 from sunder.workloads.keys import in_generation
 
 GENERATION = 999_999_999
 """No run reaches this generation."""
+
+FIRST = 2_000_000_000
+"""The number of the first operation. No client writes the same values."""
 
 OPERATIONS_MAX = 40
 WRITES = 3
@@ -41,7 +44,8 @@ class NewKeyProof(Participant):
 async def _find_unusable_key(session: Session) -> str:
     """Writes new keys as the workload does. Returns "" as soon as a read shows this, and otherwise one of the keys."""
     world, workload = session.world, session.workload
-    asks = islice(sequence(workload.generator(session.test.workload_options), session.draw), OPERATIONS_MAX)
+    generator = workload.generator(session.test.workload_options)
+    asks = islice(sequence(skip_operations(generator, FIRST) or generator, session.draw), OPERATIONS_MAX)
     moved = (in_generation(ask, GENERATION) for ask in asks)
     writes = [(ask, key) for ask in moved if (key := _find_written_key(ask, workload.final_f))][:WRITES]
     if not writes:

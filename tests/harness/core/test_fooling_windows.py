@@ -171,7 +171,7 @@ class Flaky(Register):
 
 @pytest.mark.slow
 def test_errors_do_not_end_the_sample_of_old_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audits, "COMPARED_KEYS_MAX", 1)
+    monkeypatch.setattr(audits, "UNREAD_MAX", 1)
     run(Flaky, recovery_time_seconds=1)
     history = read_journal(run_files.HISTORY)
     audited = {op.key for op in history.client if is_auditor(op.process)}

@@ -25,6 +25,7 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.formation import connections_of
+from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.world import Output, Summary
 from sunder.harness.judging import run_files
 from sunder.history.alarms import Processes
@@ -69,6 +70,8 @@ server: Server
 @pytest.fixture(autouse=True)
 def serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
+    # Some of these clients kill their process at a write, so none may write in sunder's own.
+    monkeypatch.setattr(NewKeyProof, "is_needed", lambda session: False)
     global server
     with Server() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()

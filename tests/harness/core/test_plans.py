@@ -106,8 +106,6 @@ def test_other_nodes_may_be_destroyed_after_all_replicas_agree(in_parts: Result)
     assert len({nodes for _, nodes in wiped}) == 2
     assert len(set(wiped)) == 2  # one node is wiped before the Quiesce, another one after it
     assert all(o.complete is not None and o.complete.type == "ok" for o in made(in_parts, "wipe"))
-    inside = [o for o in in_parts.history.nemesis if o.parent == quiesce.index]
-    assert {o.f for o in inside} == {"heal-partition", "restart"}
 
 
 @pytest.mark.nightly

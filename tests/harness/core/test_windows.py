@@ -233,7 +233,14 @@ def test_a_planted_bug_stops_a_simulation_at_the_same_event_and_a_replay_shows_i
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["killed", "interrupted"])
 def test_a_run_that_was_ended_from_outside_can_be_judged(number: signal.Signals) -> None:
-    command = [sys.executable, "-m", "sunder", *SIMULATED.split(), "--time", "10h"]
+    command = [
+        sys.executable,
+        "-m",
+        "sunder",
+        *SIMULATED.removesuffix(" --fail-fast").split(),
+        "--time",
+        "10h",
+    ]
     history = Path("runs/latest") / run_files.HISTORY
     with subprocess.Popen(
         command, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
