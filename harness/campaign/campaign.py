@@ -86,7 +86,7 @@ class Campaign:
                 f"cannot write {plan.folder}: {problem.strerror}: choose another folder with --runs"
             ) from None
         try:
-            self.outcomes = Outcomes(plan.folder / DATABASE)
+            self.outcomes = Outcomes(plan.folder / DATABASE, plan.planted)
         except BaseException:
             self.lock.close()
             raise

@@ -72,7 +72,9 @@ def summarise_night(running: campaigns.Campaign) -> summary.Summary:
         left=running.left,
         forge=next((each.forge() for each in plan.repositories), ""),
         planned=[
-            Job(c) for c in plan.configurations if c.mutant is None and c.system not in running.untested
+            Job(c)
+            for c in plan.configurations
+            if c.mutant in (None, plan.planted) and c.system not in running.untested
         ],
     )
 

@@ -67,6 +67,20 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The user's repository, if the file has a build command."""
     build_seconds: float = 0.0
     """How much of the budget the build has taken."""
+    planted: str | None = None
+    """A bug that is planted in all jobs. The night treats it like a real one."""
+
+    def plant(self, bug: str) -> Plan:
+        """Returns the same campaign with a planted bug, in a folder of its own. Raises UsageError if the bug does not fit."""
+        replace = msgspec.structs.replace
+        parts = [
+            replace(part, configurations=tuple(replace(each, mutant=bug) for each in part.configurations))
+            for part in self.parts
+        ]
+        planted = replace(self, name=f"{self.name}-with-{bug}", parts=tuple(parts), planted=bug)
+        for each in planted.configurations:
+            configuration.validate(each)
+        return planted
 
     @property
     def folder(self) -> Path:

@@ -86,6 +86,8 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     convergence: tuple[bool, float] | None = None
     """Whether the replicas agreed after the last heal, and after how many seconds. If they never did, the time for which
     they were watched."""
+    tally: dict[str, int] = {}
+    """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
     situations: dict[str, bool] = {}
     """The situations that should occur at least once in a night, and whether each occurred in this job."""
     archive: bytes = b""

@@ -31,6 +31,7 @@ from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.reseeding import RareMoments
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import agreement, costs
+from sunder.harness.results.tally import make_tally
 
 KEPT = (Valid.INVALID, Valid.HARNESS_ERROR)
 """The folder of a simulated run is kept only if the run has one of these verdicts. The folders of runs on real nodes
@@ -134,6 +135,7 @@ def work(
             agreed.seconds is not None,
             agreed.watched_seconds if agreed.seconds is None else agreed.seconds,
         ),
+        tally={} if result.verdict is Valid.HARNESS_ERROR else make_tally(result.checks),
         situations=list_situations(request.settings, settings, result),
     )
 

@@ -214,8 +214,8 @@ def _build_damage_error(path: Path, problem: Exception) -> UsageError:
 class Outcomes:
     """The database of one campaign, opened for writing."""
 
-    def __init__(self, path: Path) -> None:
-        """Opens the file, or creates it if there is none.
+    def __init__(self, path: Path, planted: str | None = None) -> None:
+        """Opens the file, or creates it if there is none. The failures of the bug `planted` count like real ones.
 
         Raises UsageError if the file is damaged or not a campaign's database. Raises NotWritten if it is locked or
         the disk is full.
@@ -223,6 +223,7 @@ class Outcomes:
         if path.is_symlink():
             raise UsageError(f"{path} is a symbolic link, which could lead to any of your files: remove it")
         self.path = path
+        self.planted = planted
         self._configurations: dict[Settings, int] = {}
         try:
             self.connection = sqlite3.connect(path, isolation_level=None)
@@ -361,7 +362,11 @@ class Outcomes:
                     " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
                     (night.id, number, *done.convergence, job.settings.seed),
                 )
-            if job.settings.mutant is None:
+            if job.settings.mutant in (None, self.planted):
+                self.connection.executemany(
+                    "INSERT INTO tally VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET count = count + excluded.count",
+                    [(night.id, job.settings.system, *each) for each in done.tally.items()],
+                )
                 self.connection.executemany(
                     "INSERT INTO situation VALUES (?, ?, ?) ON CONFLICT DO UPDATE"
                     " SET reached = max(reached, excluded.reached)",
@@ -373,7 +378,8 @@ class Outcomes:
         s = anonymous(job.settings)
         if s not in self._configurations:
             kept = {k: v for k, v in configuration.encode_settings(s).items() if k not in NOT_IDENTITY}
-            row = (job.digest, job.label, s.system, s.world, s.mutant, msgspec.json.encode(kept).decode())
+            mutant = None if s.mutant == self.planted else s.mutant
+            row = (job.digest, job.label, s.system, s.world, mutant, msgspec.json.encode(kept).decode())
             [self._configurations[s]] = self.connection.execute(
                 "INSERT INTO configuration (digest, label, system, world, mutant, settings) VALUES (?, ?, ?, ?, ?, ?)"
                 " ON CONFLICT DO UPDATE SET label = label RETURNING id",
@@ -422,6 +428,15 @@ class Outcomes:
             night.id,
         )
         return [LongestConvergence(*row)._replace(agreed=bool(row[1])) for row in rows]
+
+    def tallies(self, night: Night) -> dict[str, dict[str, int]]:
+        """Returns for each system what its jobs did to the data (harness/results/tally.py)."""
+        found: dict[str, dict[str, int]] = {}
+        for system, name, number in self._ask(
+            "SELECT system, name, count FROM tally WHERE night = ?", night.id
+        ):
+            found.setdefault(system, {})[name] = number
+        return found
 
     def list_situations(self, night: Night) -> dict[str, bool]:
         """Returns the situations that should occur in a night, and whether each did in a job without a planted bug."""

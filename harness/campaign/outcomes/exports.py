@@ -43,6 +43,7 @@ def body(s: Summary, page: str, earlier: Summary | None = None) -> dict[str, Any
         "bugs": [_bug(entry, page.rpartition("/")[0], known) for entry in s.entries],
         "outages": [outage._asdict() for outage in s.outages],
         "convergence": [time._asdict() for time in s.convergence],
+        "tallies": {system: dict(tally) for system, tally in s.tallies.items()},
         "never": s.never,
         "reached": [name for name, reached in s.situations.items() if reached],
         "fixed": [{"id": bug.id, "title": message.title(bug)} for bug in s.gone],

@@ -20,7 +20,7 @@ from sunder.harness.campaign.outcomes.database import Bug, LongestOutage, Night,
 from sunder.harness.campaign.outcomes.summary import Counts, Entry, Summary, repeat_command, total
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.results import run_folder
+from sunder.harness.results import run_folder, tally
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import command_box, facts, format_message, picture, table
@@ -58,10 +58,10 @@ def write(folder: Path, s: Summary, outcomes: Outcomes, progress: str = "") -> N
             }
         ),
         el("p", "Running. ", progress, class_="note") if progress else None,
+        _render_data(s),
         *(_bug(entry, folder) for entry in s.entries),
         _render_coverage(s),
         _outages(s),
-        _convergence(s),
         _trend(nights, tallies, outcomes),
         lists={"jobs": _jobs(outcomes, s), "nights": _nights(nights, tallies, outcomes)},
         verdict=s.verdict,
@@ -219,21 +219,58 @@ def _outages(s: Summary) -> Markup | None:
     return el("section", el("h2", "Longest outages"), table(rows, most=OUTAGES_SHOWN))
 
 
-def _convergence(s: Summary) -> Markup | None:
-    """Returns a table of the longest convergence times, with links to their jobs."""
-    if not s.convergence:
-        return None
-    rows = (
+def _render_data(s: Summary) -> Markup | None:
+    """Returns a table of what the night did to the data of each system, and draws the convergence times of its rounds."""
+    longest: dict[str, list[Markup]] = {}
+    for time in s.convergence:
+        said = f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s"
+        longest.setdefault(time.system, []).append(_to_jobs(said, f'job:"{time.job}" seed:{time.seed}'))
+    rows = [
         {
-            "System": time.system,
-            "Replicas agreed after the last heal": _to_jobs(
-                f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s",
-                f'job:"{time.job}" seed:{time.seed}',
-            ),
+            "System": system,
+            "Writes": tally.describe_writes(s.tallies.get(system, {})) or "—",
+            "Siblings": tally.describe_siblings(s.tallies.get(system, {})) or "—",
+            "Longest convergence time": Markup("; ".join(longest.get(system, ["—"]))),
         }
-        for time in s.convergence
-    )
-    return el("section", el("h2", "Longest convergence times"), table(rows, most=OUTAGES_SHOWN))
+        for system in sorted({*s.tallies, *longest})
+    ]
+    charts = (part for system, own in s.tallies.items() for part in _draw_times(system, own))
+    return el("section", el("h2", "The data"), table(rows, most=OUTAGES_SHOWN), *charts) if rows else None
+
+
+def _draw_times(system: str, counted: tally.Tally) -> Iterator[Markup]:
+    """Yields a histogram of the convergence times of all rounds, and its description."""
+    *usual, last = tally.BOUNDS_SECONDS
+    names = {f"{seconds:g} s": tally.name_bucket(seconds) for seconds in usual}
+    names |= {"later": tally.name_bucket(last), "never": tally.NEVER_AGREED}
+    rounds = {label: counted.get(name, 0) for label, name in names.items()}
+    if (most := max(rounds.values())) <= 0:
+        return
+    step, bottom, shapes = CHART_WIDTH / len(rounds), CHART_HEIGHT - 14, list[Markup]()
+    for i, (label, number) in enumerate(rounds.items()):
+        height, middle = (bottom - 14) * max(0, number) / most, round((i + 0.4) * step, 1)
+        style = "unknown" if label == "never" else "outage"
+        shapes += [
+            el(
+                "rect",
+                x=round(i * step, 1),
+                width=round(step * 0.8, 1),
+                y=round(bottom - height, 1),
+                height=round(height, 1),
+                class_=style,
+            ),
+            el(
+                "text",
+                f"{number:,}" if number else "",
+                x=middle,
+                y=round(bottom - height - 3, 1),
+                text_anchor="middle",
+            ),
+            el("text", label, x=middle, y=CHART_HEIGHT - 2, text_anchor="middle"),
+        ]
+    lead = f"The {count(sum(rounds.values()), 'round')} of {system}, by the time within which the replicas agreed."
+    yield el("p", lead, class_="soft")
+    yield picture(CHART_WIDTH, CHART_HEIGHT, lead, *shapes)
 
 
 def _convergence_charts(nights: Sequence[Night], outcomes: Outcomes) -> Iterator[Markup]:

@@ -11,7 +11,19 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
-VERSION = 7
+VERSION = 8
+
+TALLY = """
+-- What all jobs of a system did to its data, such as the number of lost writes.
+CREATE TABLE tally (
+    night INTEGER NOT NULL REFERENCES night(id),
+    system TEXT NOT NULL,
+    name TEXT NOT NULL,
+    count INTEGER NOT NULL,
+    PRIMARY KEY (night, system, name)
+) WITHOUT ROWID;
+"""
+"""The table that version 7 lacks."""
 
 SCHEMA = f"""
 BEGIN IMMEDIATE;
@@ -103,6 +115,7 @@ CREATE TABLE situation (
     reached INTEGER NOT NULL,
     PRIMARY KEY (night, name)
 );
+{TALLY}
 PRAGMA user_version = {VERSION};
 COMMIT;
 """
@@ -112,7 +125,7 @@ JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.
 
 
 def prepare(connection: sqlite3.Connection, path: object) -> None:
-    """Creates the tables of a new database.
+    """Creates the tables of a new database, and adds those that the previous version lacks.
 
     Raises UsageError if another release of sunder created the database, or if it has views or triggers, because a
     malicious view could make a query run forever.
@@ -120,12 +133,14 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
     if connection.execute("PRAGMA user_version").fetchone() == (0,):
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
-    if version != VERSION:
+    if version not in (VERSION - 1, VERSION):
         raise UsageError(f"{path}: {describe_other_version(version, VERSION)}, or move the file away")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
         raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
+    if version != VERSION:
+        connection.executescript(f"BEGIN IMMEDIATE; {TALLY} PRAGMA user_version = {VERSION}; COMMIT;")
     connection.execute(JOB)
 
 

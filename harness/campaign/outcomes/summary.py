@@ -94,6 +94,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     outages: tuple[LongestOutage, ...]
     """The longest outage for each system and type of fault."""
     convergence: tuple[LongestConvergence, ...]
+    tallies: Mapping[str, Mapping[str, int]] = MappingProxyType({})
+    """For each system, what its jobs did to the data."""
     unknown_reasons: Mapping[str, str] = MappingProxyType({})
     """For each configuration with unknown jobs, why one of them is unknown."""
     situations: Mapping[str, bool] = MappingProxyType({})
@@ -270,6 +272,7 @@ def summarise(
         untested=untested,
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
+        tallies=outcomes.tallies(night),
         unknown_reasons=outcomes.explain_unknown_jobs(night),
         situations=outcomes.list_situations(night),
         settings=settings,

@@ -72,6 +72,7 @@ every PAGE_SECONDS."""
     "for pull requests: fail only for bugs that this branch or commit, such as origin/main, does not have",
     "REVISION",
 )
+@option("--plant", "plant this known bug in the built-in store, to see what a red night looks like", "BUG")
 @option("--resume", "continue the last night where it stopped")
 @with_user_settings
 @option("--dry-run", "list the jobs and run nothing")
@@ -86,6 +87,7 @@ def campaign(
     versions: str | None,
     webhook_url: str | None,
     since: str | None,
+    plant: str | None,
     resume: bool,
     dry_run: bool,
     **own: Any,
@@ -131,7 +133,7 @@ def campaign(
         plan = unaimed.make_plan(system or plugins.system_in(str(client)), budget, webhook=address, **own)
     tests = [*plugins.files(), *(Path(text) for _, text in plan.own_settings)]
     plan = msgspec.structs.replace(
-        plan,
+        plan.plant(plant) if plant else plan,
         budget_seconds=config.budget_of(budget) if budget is not None else plan.budget_seconds,
         workers=None if cluster else workers or plan.workers,
         repository=repository and repository.with_checks(tests),
@@ -150,6 +152,7 @@ def campaign(
         "--cluster": cluster,
         "--versions": versions,
         "--since": since,
+        "--plant": plant,
         **{f"--{BY_KEY[key].name}": value for key, value in own.items()},
     }
     flags = [word for option, value in options.items() if value is not None for word in (option, value)]

@@ -34,7 +34,7 @@ from sunder.harness.core.progress import Progress
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.results import coverage, next_steps, output
+from sunder.harness.results import coverage, next_steps, output, tally
 from sunder.harness.results.explanation import explain_worst
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import agreement, costs
@@ -273,6 +273,13 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
             screen.prose(f"    error: {error}")
     if tested := coverage.in_words(history, result.obligations, result.checks):
         screen.prose(f"tested   {tested}")
+    counted = tally.make_tally(result.checks)
+    for word, said in (
+        ("writes", tally.describe_writes(counted)),
+        ("siblings", tally.describe_siblings(counted)),
+    ):
+        if said:
+            screen.out(f"{word:8} {said}")
     if cost := costs.read_costs(result.checks):
         screen.out(f"down     {costs.in_words(cost)}")
     if time := agreement.read_agreement(result.checks):

@@ -12,7 +12,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
-from sunder.harness.results import coverage
+from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import agreement, api, client_operations, costs, sections, selection
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
@@ -135,7 +135,13 @@ def _verdict(
     # The summary shows no options for runs in the simulator, because sunder chooses many of them at random there.
     chosen = {} if header.simulated else mapping(header.config.get("options"))
     options = ", ".join(f"{name}={value}" for name, value in chosen.items())
+    counted = tally.make_tally(result.checks)
     about: dict[str, Content] = {
+        "writes": tally.describe_writes(counted) or None,
+        "siblings": tally.describe_siblings(counted) or None,
+        "replicas agreed": agreement.in_words(time)
+        if (time := agreement.read_agreement(result.checks))
+        else None,
         "workload": header.workload or "—",
         "system": header.system,
         "options": options or None,
@@ -148,9 +154,6 @@ def _verdict(
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
-        "replicas agreed": agreement.in_words(time)
-        if (time := agreement.read_agreement(result.checks))
-        else None,
         "planted bug": header.config.get("mutant"),
     }
     summaries = [v.evidence["summary"] for v in order_checks(result.checks) if "summary" in v.evidence]

@@ -206,7 +206,8 @@ def test_dry_run_prints_the_faults_that_the_run_injects(place: Path) -> None:
     sunder(place, *words)
     schedule = json.loads(schedule_text(place / "runs/latest"))
     asked = [f["fault"]["fault"] for f in schedule["faults"]]
-    assert [each["fault"] for each in plan] == [tag for tag in asked if tag not in ("restart", "resume")]
+    heals = ("restart", "resume")  # the plan shows most of them as `for`
+    assert [e["fault"] for e in plan if e["fault"] not in heals] == [tag for tag in asked if tag not in heals]
     assert len(plan) > 1
 
 
