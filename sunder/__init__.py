@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster as Cluster
     from sunder.harness.core.cluster.own_load import Now as Now
     from sunder.harness.core.database import Database as Database
-    from sunder.harness.core.database import System as System
     from sunder.harness.core.fault import Fault as Fault
     from sunder.harness.core.inspector import Inspector as Inspector
     from sunder.harness.core.maintenance import maintenance as maintenance
@@ -113,7 +112,7 @@ PUBLIC = {
     "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
-    "harness.core.database": ("Database", "System"),
+    "harness.core.database": ("Database",),
     "harness.core.fault": ("Fault",),
     "harness.core.inspector": ("Inspector",),
     "harness.core.maintenance": ("maintenance",),
@@ -206,4 +205,6 @@ def __getattr__(name: str) -> Any:
             return getattr(import_module(f"sunder.{module}"), name)
     if name in ("databases", "nemeses", "workloads"):
         return import_module(f"sunder.{name}")
+    if name == "System":
+        raise AttributeError("sunder.System has been removed: write sunder.Database")
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")

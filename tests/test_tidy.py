@@ -179,8 +179,8 @@ RETIRED = {
 }
 """Words that only this project used, each with what the field says."""
 
-SECOND_SPELLING = re.compile(r"spell.*promises|promises.*spell|[\".]promises\b")
-"""Matches the lines that let users write `promises` for the attribute `guarantees`."""
+SECOND_SPELLING = re.compile(r'"promises"')
+"""Matches the line that refuses the old name of the attribute `guarantees`."""
 
 
 def test_retired_words_do_not_come_back() -> None:

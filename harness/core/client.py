@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import inspect
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from difflib import get_close_matches
 from functools import lru_cache
 from itertools import count
 from typing import Any, ClassVar, NamedTuple, Self, cast
@@ -133,12 +134,13 @@ class Client:
                 )
                 setattr(cls, str(name), given if isinstance(given, Option) else option("", *values))
         options = collect_options(cls)
-        if "promises" in vars(cls):  # the second spelling
-            cls.guarantees = vars(cls)["promises"]
         for name in ("definite", "indefinite"):
             if inspect.isclass(one := getattr(cls, name)):
                 setattr(cls, name, (one,))
-        check_attributes(cls, Client)
+        # Any method may be an operation, so only attributes can be misspelt.
+        check_attributes(
+            cls, Client, own=[*options, *cls.options, *(n for n in vars(cls) if callable(getattr(cls, n)))]
+        )
         for name in ("definite", "indefinite"):
             if not all(map(inspect.isclass, listed := getattr(cls, name))):
                 raise UsageError(
@@ -217,8 +219,27 @@ KINDS: dict[type, tuple[Any, str]] = {
 attribute's default."""
 
 
-def check_attributes(cls: type, base: type) -> None:
-    """Raises UsageError if a user's class sets an attribute of `base` to a value of the wrong type."""
+REMOVED = {"promises": "guarantees"}
+"""The attributes of earlier versions, each with its replacement."""
+
+LIKENESS_MIN = 0.85
+"""A name is taken for a misspelling of another if they are this similar, as `difflib` measures it."""
+
+
+def check_attributes(cls: type, base: type, own: Collection[str] = ()) -> None:
+    """Raises UsageError if a user's class misspells an attribute of `base`, or sets one to a value of the wrong type.
+
+    sunder would never read a misspelt attribute, so a guarantee could go unjudged. `own` has names that the user has declared.
+    """
+    known = [name for name in dir(base) if name[0] != "_"]
+    for name in sorted(vars(cls).keys() - {*known, *own}):
+        if name in REMOVED:
+            raise UsageError(f"{cls.__name__} has `{name}`, which has been removed: write `{REMOVED[name]}`")
+        if name.islower() and name[0] != "_" and (near := get_close_matches(name, known, 1, LIKENESS_MIN)):
+            raise UsageError(
+                f"{cls.__name__} has `{name}`, which sunder never reads: did you mean `{near[0]}`? "
+                f"If it is your own, call it `_{name}`"
+            )
     for name in vars(cls).keys() - {"__doc__"}:
         usual: object = inspect.getattr_static(base, name, None)
         accepted, wanted = KINDS.get(type(usual), (object, ""))

@@ -89,7 +89,3 @@ class Database(Deployment, Behavior, Administration, Declaration):
         Nodes, logs and availability are always judged.
         """
         return guarantees.derive(self, workload)
-
-
-System = Database
-"""A second spelling, as in the option `--system`."""

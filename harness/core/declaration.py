@@ -88,9 +88,11 @@ class Declaration:
             cls._options = {n: o for base in cls.__bases__ for n, o in options.collect_options(base).items()}
             return
         cls._options = {**cls._options, **options.collect_options(cls)}
-        if "promises" in vars(cls):  # the second spelling
-            cls.guarantees = vars(cls)["promises"]
-        check_attributes(cls, cls._base)
+        check_attributes(
+            cls,
+            cls._base,
+            own=(*cls._options, *(o.attribute for o in find_operations(cls, of_client=False).values())),
+        )
         if "name" not in vars(cls):
             cls.name = cls.__name__.lower()
         if "description" not in vars(cls):

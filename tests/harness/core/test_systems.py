@@ -284,19 +284,21 @@ class Shop(sunder.Database):
     guarantees: ClassVar = {"register": {"consistency": "regular"}, "set": "linearisable"}
 
 
-def test_guarantees_may_be_spelled_promises() -> None:
-    class Weaker(Shop):
-        promises: ClassVar = {"register": {"consistency": "linearizable", "initial": 7}}
-
-    class Careful(Dictionary):
-        promises: ClassVar = {"register": {"consistency": "linearizable", "initial": 7}}
-
-    class WithClient(Shop):
-        client = Careful
-
-    for system in (Weaker, WithClient):
-        declared = guarantees_of(system())
-        assert declared["linearizability"]["initial"] == 7
+@pytest.mark.parametrize(
+    ("base", "name", "meant"),
+    [
+        (Shop, "replica_agree", "replicas_agree"),
+        (Shop, "guarantee", "guarantees"),
+        (Shop, "setup", "set_up"),
+        (Shop, "promises", "guarantees"),
+        (Dictionary, "promises", "guarantees"),
+        (Dictionary, "timeout_second", "timeout_seconds"),
+    ],
+)
+def test_a_misspelt_or_removed_name_is_refused_with_the_right_one(base: type, name: str, meant: str) -> None:
+    with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`, .* `{meant}`"):
+        type("Mine", (base,), {name: True})
+    type("Mine", (base,), {f"_{name}": True, "cluster_token": "a"})
 
 
 def test_a_class_describes_a_system_completely() -> None:
