@@ -186,6 +186,7 @@ NIGHT = (
             "bench_cluster.py 50 1",
             "bench_disk.py 1",
             "bench_docker.py 1",
+            "bench_faults.py",
             "bench_http.py",
             "bench_linearizability.py",
             "bench_memory.py --keys 200000",

@@ -50,7 +50,7 @@ def main(seconds: int = 60, seed: int = 1) -> int:
     )
     began, cpu_seconds = time.perf_counter(), read_cpu_seconds()
     with tempfile.TemporaryDirectory() as runs:
-        result = sunder.run(test, runs=os.environ.get("KEEP") or runs)
+        result = sunder.run(test, runs=runs)
     minutes, cpu_minutes = (time.perf_counter() - began) / 60, (read_cpu_seconds() - cpu_seconds) / 60
     families = next(each.evidence["families"] for each in result.checks if each.checker == "faults").values()
     proved, planned = (sum(each[count] for each in families) for count in ("verified", "requested"))
