@@ -33,10 +33,12 @@ class Recorder:
         """The number of client operations that ended with each result. An operation with several requests counts once."""
         self.served = Counter[str]()
         """The number of successful client operations of each name."""
-        self.writes = 0
-        """The number of successful client operations that were invoked with a value."""
-        self.served_ns = 0
-        """When such an operation last succeeded. Until one has, any operation counts."""
+        self.completed = Counter[str]()
+        """The same for all outcomes."""
+        self.served_ns: dict[str, int] = {}
+        """When an operation of each name last succeeded."""
+        self.asked_ns: dict[str, int] = {}
+        """When the latest completed operation of each name had begun."""
         self.answered = ""
         """The node that answered a client most recently."""
         self.phase = ""
@@ -90,10 +92,10 @@ class Recorder:
         if isinstance(op.process, int):
             self.counts[op.type] += 1
             self.served[op.f] += op.type == "ok"
+            self.completed[op.f] += 1
+            self.asked_ns[op.f] = asked.time
             if op.type == "ok":
-                self.writes += asked.value is not None
-                if asked.value is not None or not self.writes:
-                    self.served_ns = op.time
+                self.served_ns[op.f] = op.time
                 self.answered = op.node or self.answered
 
     @contextmanager
@@ -156,6 +158,10 @@ class Recorder:
     def list_open(self, process: Process) -> list[Op]:
         """Returns the open operations of the process. The innermost one comes last."""
         return [*self._open.get(process, ())]
+
+    def list_running(self) -> list[Op]:
+        """Returns the open operations of all clients, without their parts."""
+        return [stack[0] for process, stack in self._open.items() if isinstance(process, int)]
 
     def retire(self, process: Process) -> None:
         """Rejects all further events of this client process."""

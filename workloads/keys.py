@@ -35,8 +35,12 @@ class _Retiring(msgspec.Struct, frozen=True):
     operations: frozenset[str]
     lasting: frozenset[str]
     lasts_every: int
+    moving: frozenset[str] | None
+    """The keys that may retire. None for all."""
 
     def rename(self, ask: Ask, generation: int, number: int, ctx: Context) -> Ask:
+        if not (self.moving is None or ask.key is None or ask.key in self.moving):
+            return ask
         if ask.key in self.lasting and not generation % self.lasts_every:
             # Lasting keys get fewer and fewer operations, because their history must fit into the memory.
             budget = self.lifetime.operations_max
@@ -70,17 +74,17 @@ class _Generations(msgspec.Struct, frozen=True):
 
 
 def retire_keys(
-    gen: Generator, lifetime: Lifetime, keys: Sequence[str], operations: Collection[str]
+    gen: Generator, lifetime: Lifetime, keys: Sequence[str], operations: Collection[str], *, also_others: bool
 ) -> Generator:
     """Moves the `operations` of a generator from one generation of keys to the next. Some of the `keys` last.
 
-    The keys of a transaction never last, because all of them must belong to one generation.
+    The keys of a transaction never last, because all of them must belong to one generation. Other keys, such as those that
+    a client's own `load` names, retire only with `also_others`.
     """
     is_few = len(keys) < LASTING_EVERY
     lasting = frozenset(keys if is_few else keys[::LASTING_EVERY])
-    return _Generations(
-        gen, _Retiring(lifetime, frozenset(operations), lasting, LASTING_EVERY if is_few else 1)
-    )
+    every, moving = LASTING_EVERY if is_few else 1, None if also_others else frozenset(keys)
+    return _Generations(gen, _Retiring(lifetime, frozenset(operations), lasting, every, moving))
 
 
 def in_generation(ask: Ask, generation: int) -> Ask:

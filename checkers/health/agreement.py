@@ -124,8 +124,11 @@ def rounds(history: History) -> list[tuple[Operation, Round]]:
 
 
 def measure_rounds(history: History, limit_seconds: float | None) -> list[Measured]:
-    """Returns the convergence time of each round. Raises Malformed if one of them is damaged."""
-    found: list[Measured] = []
+    """Returns the convergence time of each round. Raises Malformed if one of them is damaged.
+
+    The last round has a second time if the comparison of all keys at the end has found a difference. That time counts.
+    """
+    found: dict[int, Measured] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
     for look in history.select_observations(OBSERVATION):
         try:
@@ -152,8 +155,8 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             rounds=(bounds,),
         )
         difference = Look(time.began_ns + time.lower_ns, 1, time.what, (look,)) if time.what else None
-        found.append(Measured(agreement, difference))
-    return found
+        found[time.round] = Measured(agreement, difference)
+    return [*found.values()]
 
 
 def summarize(times: Sequence[Measured]) -> Agreement:

@@ -123,6 +123,7 @@ class Availability:
             or _too_little(
                 by_phase, {} if is_in_rounds else during, after, faults=bool(windows) and not is_in_rounds
             )
+            or (_never_works(history) if is_in_rounds else "")
             or _stopped_working(history)
             or _unread(history, served)
             or _unchosen(history)
@@ -206,6 +207,27 @@ def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bo
         return False
     during = (event for begin, end in windows for event in history.between(begin, min(end, len(history) - 1)))
     return any(isinstance(event.process, int) and event.type == "invoke" for event in during)
+
+
+def _never_works(history: History) -> str:
+    """Names a kind of operation that hardly succeeded in all rounds together."""
+    kinds = defaultdict[str, Counter[str]](Counter)
+    for op in history.client:
+        if op.parent is None and isinstance(op.process, int):
+            kinds[op.f][op.type] += history.weigh(op)
+    asked = sum(each.total() for each in kinds.values())
+    for f, seen in _shares(kinds).items():
+        if _is_often(seen, asked) and _is_hardly_served(seen):
+            return f"{_of(seen, f)} succeeded, so too little was tested: see their errors in the report"
+    return ""
+
+
+def _is_often(seen: dict[str, Any], asked: int) -> bool:
+    return _total(seen) >= min(ASKED_MIN, asked * KIND_SHARE_MIN)
+
+
+def _is_hardly_served(seen: dict[str, Any]) -> bool:
+    return seen["ok"] < min(OK_MIN, _total(seen) * OK_SHARE_MIN)
 
 
 def _ended_early(history: History) -> str:
@@ -345,8 +367,8 @@ def _too_little(phases: Shares, under_faults: Shares, after_heal: Shares, *, fau
     if faults and not asked:
         return "no operation succeeded while a fault was active, so nothing was tested"
     for f, seen in under_faults.items():
-        often = _total(seen) >= min(ASKED_MIN, asked * KIND_SHARE_MIN)
-        if often and seen["ok"] < min(OK_MIN, _total(seen) * OK_SHARE_MIN):
+        often = _is_often(seen, asked)
+        if often and _is_hardly_served(seen):
             return f"{_of(seen, f)} succeeded while a fault was active, {_LITTLE}"
         if often and seen["idle_share"] > IDLE_SHARE_MAX:
             idle = f"{seen['idle_share']:.0%} of the time with active faults"

@@ -33,7 +33,10 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import MUTANTS
 
 SLOWDOWN_MAX = 4
-"""The checks between rounds, and a slow machine, may make a run this many times as long as its `time`."""
+"""A slow machine may make a run this many times as long as its `time`."""
+
+ROUND_SECONDS = 10
+"""The time for the checks after each round, on average."""
 
 GRACE_SECONDS = 300.0
 """How much longer than expected a job may take before its worker is stopped."""
@@ -82,7 +85,10 @@ class Worker:
         self._outside = not find_world(s.world).simulated
         if self._stopped:
             child.process.kill()
-        run_seconds = SLOWDOWN_MAX * s.time_seconds + s.recovery_time_seconds + GRACE_SECONDS
+        rounds = s.rounds or s.time_seconds // s.nemesis_interval_seconds
+        run_seconds = (
+            SLOWDOWN_MAX * s.time_seconds + rounds * ROUND_SECONDS + s.recovery_time_seconds + GRACE_SECONDS
+        )
         # Allow time for a complete run even when shrinking, because shrinking ends with such a run.
         seconds_max = run_seconds + (
             request.branches * run_seconds if request.failure is None else limit_seconds(s)

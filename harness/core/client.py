@@ -139,7 +139,9 @@ class Client:
                 setattr(cls, name, (one,))
         # Any method may be an operation, so only attributes can be misspelt.
         check_attributes(
-            cls, Client, own=[*options, *cls.options, *(n for n in vars(cls) if callable(getattr(cls, n)))]
+            cls,
+            Client,
+            own=[*options, *cls.options, *(n for n in dir(cls) if callable(getattr(cls, n, None)))],
         )
         for name in ("definite", "indefinite"):
             if not all(map(inspect.isclass, listed := getattr(cls, name))):
@@ -232,10 +234,15 @@ def check_attributes(cls: type, base: type, own: Collection[str] = ()) -> None:
     sunder would never read a misspelt attribute, so a guarantee could go unjudged. `own` has names that the user has declared.
     """
     known = [name for name in dir(base) if name[0] != "_"]
-    for name in sorted(vars(cls).keys() - {*known, *own}):
+    # Short names are like too many others, such as `port` and `ports`. Without most of them, no node starts anyway.
+    distinct = [
+        name for name in known if (len(name) > 7 or "_" in name) and name not in ("replicas", "releases")
+    ]
+    mixins = [each for each in cls.__mro__[1:] if each not in base.__mro__ and base not in each.__mro__]
+    for name in sorted({name for each in (cls, *mixins) for name in vars(each)} - {*known, *own}):
         if name in REMOVED:
             raise UsageError(f"{cls.__name__} has `{name}`, which has been removed: write `{REMOVED[name]}`")
-        if name.islower() and name[0] != "_" and (near := get_close_matches(name, known, 1, LIKENESS_MIN)):
+        if name.islower() and name[0] != "_" and (near := get_close_matches(name, distinct, 1, LIKENESS_MIN)):
             raise UsageError(
                 f"{cls.__name__} has `{name}`, which sunder never reads: did you mean `{near[0]}`? "
                 f"If it is your own, call it `_{name}`"

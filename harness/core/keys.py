@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common.draws import Draws
+from sunder.harness.core.following import is_long
 from sunder.history.generator import NEVER, SECOND, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
 from sunder.workloads.keys import Lifetime, generation_of, list_keys, retire_keys
@@ -32,6 +33,12 @@ SAMPLE_KEYS = 3_000
 """If 1 % of all keys are lost, a sample of this size misses the loss less than once in 10^13 runs."""
 
 TRANSACTION_KEYS_MAX = 100
+
+LATEST_KEYS = 100
+"""In a followed run, this many of the latest retired keys count as those of the round."""
+
+OLDER_KEYS = 20
+"""After each round, this many keys are read that it has not written."""
 
 RECENT_NS = 30 * SECOND
 """A fault may destroy writes that are this old, such as those that the kernel has not synced."""
@@ -77,7 +84,9 @@ class Keys:
     def __init__(self, test: Test, *, is_followed: bool) -> None:
         self._test, self._draw, self._is_followed = test, Draws(test.seed), is_followed
         self._reads = {part.final_f for part in parts_of(test.workload)} - {"txn"}
-        self.lifetime = None if test.schedule else choose_lifetime(test, is_followed=is_followed)
+        # A replay has the keys of its schedule. It needs the lifetime only to prove new keys, as its original did.
+        was_followed = test.schedule is not None and (test.fail_fast or is_long(test))
+        self.lifetime = choose_lifetime(test, is_followed=is_followed or was_followed)
         self.are_fixed = False
         self.events = self._rounds = 0
         self.disturbed_ns = -math.inf
@@ -106,7 +115,8 @@ class Keys:
             return operations
         parts = [part for part in parts_of(self._test.workload) if can_retire(part)]
         names = [key for part in parts for key in part.keys(self._test.workload_options)]
-        return retire_keys(operations, self.lifetime, names, [f for part in parts for f in part.operations])
+        moving = [f for part in parts for f in part.operations]
+        return retire_keys(operations, self.lifetime, names, moving, also_others=self._is_followed)
 
     def note(self, events: Sequence[Op]) -> None:
         running, used = self._running, self.used
@@ -184,11 +194,15 @@ class Keys:
             newest = max(self._generations, default=0)
             free = [key for key in free if generation_of(key) not in (None, newest)]
         retired = [key for *_, key in self._sample]
-        latest = heapq.nlargest(count // 2, retired, key=lambda key: generation_of(key) or 0)
-        recent = sorted(self.written_ns.keys() & free, key=lambda key: (-self.written_ns[key], str(key)))
-        own = [*recent, *latest][: count - count // 4]
-        older = sorted({*free, *retired} - {*own}, key=lambda key: self._draw("older", self._rounds, key))
-        return [*own, *older[: max(count // 10, count // 4 - len(own))]]
+        latest = heapq.nlargest(
+            min(count // 2, LATEST_KEYS), retired, key=lambda key: generation_of(key) or 0
+        )
+        # A member may have missed any write of the round, so the newest ones must not crowd out the others.
+        own = [*self._shuffle(self.written_ns.keys() & free), *latest][: count - OLDER_KEYS]
+        return [*own, *self._shuffle({*free, *retired} - {*own})[:OLDER_KEYS]]
+
+    def _shuffle(self, keys: Iterable[Any]) -> list[Any]:
+        return sorted(keys, key=lambda key: self._draw("read", self._rounds, key))
 
     def end_round(self) -> None:
         self.written_ns, self.siblings = {}, {}

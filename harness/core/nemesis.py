@@ -308,6 +308,7 @@ class Nemesis:
         """Starts nodes that have exited by themselves, and waits until they serve clients."""
         if nodes:
             await self._inject(Restart(nodes))
+            self.ended_ns = self._world.now_ns()
 
     async def _quiesce(self) -> Evidence:
         """Heals everything and waits until all replicas agree. Restarts nodes with damaged disks, to find the damage."""
@@ -368,8 +369,10 @@ class Nemesis:
         looking, self._looking = self._looking, None
         if looking is not None:
             self._is_due.set()
-            await looking
-            self._is_due.clear()
+            try:
+                await looking
+            finally:
+                self._is_due.clear()
 
     async def _record_state(self, when: When, fault: int | None = None) -> None:
         state = await self._world.cluster_state()

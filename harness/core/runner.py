@@ -11,7 +11,7 @@ from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.observation import Observation
 from sunder.harness.core.rounds.recovery import recover
-from sunder.harness.core.rounds.settle import Examiner
+from sunder.harness.core.rounds.settle import Examiner, start_exited_nodes
 from sunder.harness.core.session import Session
 
 
@@ -47,6 +47,7 @@ async def run_rounds(session: Session) -> None:
         # The faults that are left end. A classic test, which is one round, leaves most of them to this step.
         session.recorder.begin("heal")
         await session.nemesis.heal_all()
+        await start_exited_nodes(session)
         await session.nemesis.administrator.finish()
 
         # The nodes repair their data, and serve clients again. Clients test this with a new key.

@@ -134,8 +134,7 @@ class Session:
                     for node in self.world.nodes
                 ]
             yield
-            if self.recorder.phase == "final":
-                await self.nemesis.idle()
+            await self.nemesis.idle()
             self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
         finally:
             for task in sampling:

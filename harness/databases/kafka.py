@@ -91,7 +91,7 @@ class Kafka(sunder.Database):
         about = cluster.run(node, "grep", "^directory.id=", f"{self.data}/log/meta.properties")
         disk = about.strip().partition("=")[2]
         removal = ("--controller-id", str(number(node)), "--controller-directory-id", disk)
-        self.run_tool(cluster, "MetadataQuorumCommand", "remove-controller", *removal)
+        self.tool(cluster, "MetadataQuorumCommand", "remove-controller", *removal)
         cluster.stop(node)
 
     def join(self, cluster, node):
@@ -126,9 +126,9 @@ class Kafka(sunder.Database):
         file = f"/tmp/plan{time.monotonic_ns()}.json"
         cluster.write(cluster.members[0], file, plan.encode())
         execute = ("--reassignment-json-file", file, "--execute", "--additional")
-        self.run_tool(cluster, "reassign.ReassignPartitionsCommand", *execute)
+        self.tool(cluster, "reassign.ReassignPartitionsCommand", *execute)
 
-    def run_tool(self, cluster, name, *words):
+    def tool(self, cluster, name, *words):
         """Runs one of Kafka's command line tools."""
         node = cluster.members[0]
         server = ("--bootstrap-server", f"{node.address}:{self.port}")

@@ -71,7 +71,11 @@ def replay(
 
     result = _compare(source, map(attempt, range(times)))
     assert result.attempts is not None
-    if result.reproduced and _is_exact(source, settings) and not result.attempts.is_identical:
+    if (
+        result.reproduced
+        and _is_exact(source, settings)
+        and not (result.attempts.is_identical or source.stretch)
+    ):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
         )

@@ -123,6 +123,8 @@ class _Key:
     """The number of looks in a row at which they did."""
     since_ns: int = 0
     """The time at which the first of these looks had read the key."""
+    looked_ns: int = 0
+    """When the latest look began."""
     differs: bool = False
     lacks_write: bool = False
     """Whether the nodes agree, but an acknowledged write is missing. It may still arrive."""
@@ -221,10 +223,12 @@ class KeyComparison(Comparison):
             key.lacks_write = (
                 equal and key.part.workload.final_f == "get" and self._lacks_write(key.name, first)
             )
-            if self._stopwatch and (key.differs or key.lacks_write):
-                # If only the value has changed, it was old at the first look that agreed.
-                seen_ns = key.since_ns if equal and not key.lacks_write else began_ns
+            if self._stopwatch and key.differs:
+                seen_ns = (
+                    key.looked_ns if equal else began_ns
+                )  # a value that has changed was old at the last look
                 self._stopwatch.note_difference(seen_ns, self._session.keys.written_ns.get(key.name, 0))
+            key.looked_ns = began_ns
             if key.differs:
                 self._differed_ns = began_ns
                 if self._is_judged:

@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.checkers.health.availability import OK_SHARE_MIN
 from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.following import is_long
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
+from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
 from sunder.harness.core.workers.pool import Pool, choose_launcher
 from sunder.history.generator import (
@@ -29,7 +29,6 @@ from sunder.history.generator import (
 )
 from sunder.history.op import SHARED_PROCESS
 from sunder.nemeses.fault import Settle
-from sunder.nemeses.plan import SERVED_SHARE
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule, split_round
 
 T = TypeVar("T")
@@ -47,18 +46,6 @@ TICK_NS = 1
 
 LAG_EVENTS_MAX = 60_000
 """At the highest rate, clients wait while the judge is this many events behind."""
-
-SERVED_MIN, SERVED_MAX = 5, 100
-"""The limits for the number of operations that must succeed before the faults of a round strike."""
-
-SHARE_MIN, CATCH_UP_NS_MAX = 3 * OK_SHARE_MIN, 8 * SECOND
-"""After long outages, clients get up to this much time, until this share of all operations so far has succeeded."""
-
-SLOW_NS = SECOND
-"""A database may be slower than the planned rate. So this long after the first success, SERVED_MIN operations suffice."""
-
-OUTAGE_NS_MIN, OUTAGE_OPERATIONS = 100 * MS, 20
-"""Clients have no service if no write has succeeded for this time, and for the time of this many operations."""
 
 
 class _Continued:
@@ -93,6 +80,7 @@ class Load:
         self._delay: Callable[[Generator], Generator] = lambda faults: faults
         self._is_striking, self._limit_ns = False, NEVER
         self._aiming: Any = None
+        self._patience_ns = find_patience_ns(session)
         launcher, self._obstacle = choose_launcher(test)
         self._pool = Pool(session, launcher, self._is_judge_behind) if launcher else None
         self._interpreter = Interpreter(
@@ -159,7 +147,7 @@ class Load:
         if self._test.schedule is not None:
             await self._interpreter.advance(self._delay(self._replay_round(self._test.schedule)))
         elif not await self._await_service():
-            seconds = f"{self._patience_ns / SECOND:g}"
+            seconds = f"{self._patience_ns / SECOND:.0f}"
             return self.end_early(
                 f"clients were not served for {seconds} s before the faults of round {self.rounds}"
             )
@@ -170,9 +158,10 @@ class Load:
 
     async def beside(self, checks: Awaitable[T]) -> T:
         """Returns the result of the checks after a round. In a soak, the clients go on meanwhile."""
-        if not self.is_continuous:
-            return await checks
-        task = self._session.world.spawn(_wait(checks), name="settle")
+        return await (self._work_during(checks) if self.is_continuous else checks)
+
+    async def _work_during(self, other: Awaitable[T]) -> T:
+        task = self._session.world.spawn(_wait(other), name="settle")
         try:
             await self._work(wait_until(lambda _: task.done()))
             return await task
@@ -226,8 +215,8 @@ class Load:
         """
         if self.rounds == 1 and not self._test.has_own_rounds:
             return True
-        is_served = self._watch_service()
-        await self._work(wait_until(lambda _: is_served(), self._now_ns() + self._patience_ns))
+        is_served = ServiceWatch(self._session).is_served
+        await self._await(is_served)
         if first := self._nemesis.remaining[:1]:
             self._nemesis.lag_ns = max(self._nemesis.lag_ns, self._now_ns() + TICK_NS - first[0].time)
         return is_served()
@@ -260,20 +249,29 @@ class Load:
 
     async def _end_round(self) -> None:
         """Lets clients work until the last heal has completed. An outage must end first too, or its length would be unknown."""
-        recorder, end = self._session.recorder, split_round(self._nemesis.remaining)[1]
+        _, end = split_round(self._nemesis.remaining)
         limit_ns = self._now_ns() + self._interpreter.nemesis_grace_ns + self._session.world.restart_ns
         idle = wait_until(lambda _: not self._interpreter.is_nemesis_busy, limit_ns)
         if self._test.schedule is not None or self._is_quiet(end):
             await self._interpreter.advance(idle)
         else:
             await self._work(idle)
-            if end is not None and not self._nemesis.standing:
-                gap_ns = max(OUTAGE_NS_MIN, OUTAGE_OPERATIONS * SECOND / self._test.rate)
-                end_ns = self._now_ns() + self._patience_ns
-                await self._work(wait_until(lambda ctx: ctx.time - recorder.served_ns <= gap_ns, end_ns))
             if end is not None:
+                await self._outlast_outage()
                 await self._work(wait_until(lambda _: False, self._now_ns() + TICK_NS))
         self.stopped_ns = self._now_ns()
+
+    async def _outlast_outage(self) -> None:
+        """Lets clients work while they are not served. With a limit for outages, they must also see the last heal."""
+        session, has_limit = self._session, self._test.outage_max_seconds is not None
+        if has_limit and not self._interpreter.is_nemesis_busy:
+            await self._work_during(self._nemesis.heal_all())
+            await self._await(ServiceWatch(session).is_served)
+        if not self._nemesis.standing:
+            await self._await(lambda: not is_down(session))
+
+    async def _await(self, is_over: Callable[[], bool]) -> None:
+        await self._work(wait_until(lambda _: is_over(), self._now_ns() + self._patience_ns))
 
     def _must_settle(self) -> bool:
         if self._interpreter.is_stopped or not any(
@@ -300,11 +298,9 @@ class Load:
         await self._interpreter.advance(as_long_as(lead, self._operations))
 
     def _is_quiet(self, end: TimedFault | None) -> bool:
-        return end is not None and end.fault == Settle(quiet=True) and not self.is_continuous
-
-    @property
-    def _patience_ns(self) -> int:
-        return max(self._test.recovery_ns, CATCH_UP_NS_MAX + SLOW_NS)
+        """Whether clients rest during the faults of a round. Then no outage could be measured."""
+        is_possible = not self.is_continuous and self._test.outage_max_seconds is None
+        return is_possible and end is not None and end.fault == Settle(quiet=True)
 
     @property
     def _lateness_ns(self) -> int:
@@ -319,30 +315,6 @@ class Load:
         if follower is None or self._test.rate != math.inf:
             return False
         return self._session.keys.events - follower.events > LAG_EVENTS_MAX
-
-    def _watch_service(self) -> Callable[[], bool]:
-        """Returns a function that says whether clients have been served from now on.
-
-        Reads alone do not count. Nor do writes alone: each kind of operation must get half of its usual share.
-        """
-        recorder, now_ns, test = self._session.recorder, self._now_ns, self._test
-        before, writes = recorder.served.copy(), recorder.writes
-        planned = min(max(SERVED_MIN, test.rate * test.interval_ns / SECOND * SERVED_SHARE), SERVED_MAX)
-        began_ns = NEVER
-
-        def is_served() -> bool:
-            nonlocal began_ns
-            since = recorder.served - before
-            began_ns = min(began_ns, now_ns()) if since else NEVER
-            needed = planned if now_ns() - began_ns < SLOW_NS else SERVED_MIN
-            shares = {f: needed * count // (2 * before.total()) for f, count in before.items() if count}
-            has_written = recorder.writes > writes or not writes
-            is_behind = recorder.counts["ok"] < SHARE_MIN * sum(recorder.counts.values())
-            if is_behind and now_ns() - began_ns < CATCH_UP_NS_MAX:
-                return False
-            return since.total() >= needed and has_written and all(since[f] >= n for f, n in shares.items())
-
-        return is_served
 
 
 def _find_place(event: Any) -> tuple[int, int]:

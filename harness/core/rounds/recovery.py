@@ -13,7 +13,6 @@ from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.reads import RETRY_NS
-from sunder.harness.core.rounds.settle import start_exited_nodes
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
 from sunder.history.cluster_state import EXITED
@@ -93,7 +92,6 @@ async def _wait_for_nodes(session: Session) -> str:
     absent: dict[str, str] = {}
     late: set[str] = set()
     """The absent nodes that may still come back."""
-    await start_exited_nodes(session)
     # A node that has just been restarted may need longer than the time that the user allows for the recovery.
     longest_ns = max(test.recovery_ns, world.restart_ns)
     while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):

@@ -17,8 +17,8 @@ from sunder.nemeses.fault import Evidence
 
 MECHANISM = "healed what was broken, waited for all nodes, and compared them"
 
-KEYS_MAX = 100
-"""The most keys that are compared and read after a round."""
+READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
+"""The most keys that are read after a round, and that are compared on all nodes."""
 
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
@@ -33,8 +33,7 @@ class Examiner:
     def __init__(self, session: Session, load: Load) -> None:
         self._session, self._load = session, load
         self._patience_ns = PATIENCE_NS
-        self._timed = 0
-        """The last round that has a convergence time."""
+        self._stopwatch: Stopwatch | None = None
 
     async def settle(self) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
@@ -46,19 +45,22 @@ class Examiner:
         elif session.test.fail_fast and await self._has_crashed():
             session.stopping.set()
 
-    def start_stopwatch(self) -> Stopwatch | None:
-        """Returns the stopwatch for the present round. Returns None if the round has had one."""
-        load, timed = self._load, self._timed
-        self._timed = load.rounds
-        return Stopwatch(self._session, load.rounds, load.stopped_ns) if load.rounds > timed else None
+    def start_stopwatch(self) -> Stopwatch:
+        """Returns a stopwatch for the present round. If the round has had one, the new one continues its time."""
+        load, earlier = self._load, self._stopwatch
+        if earlier is not None and earlier.round == load.rounds:
+            return earlier.resume()
+        self._stopwatch = Stopwatch(self._session, load.rounds, load.stopped_ns)
+        return self._stopwatch
 
     async def _examine(self) -> Evidence:
         session, world = self._session, self._session.world
-        began_ns, stopwatch = world.now_ns(), self.start_stopwatch()
-        assert stopwatch is not None, self._load.rounds
+        began_ns = world.now_ns()
+        await start_exited_nodes(session)
+        stopwatch = self.start_stopwatch()
         # After the last round, reads could repair what the examination at the end must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.has_more_rounds]
-        keys = [(part, self._choose_keys(part)) for part in parts]
+        keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
         tasks = [
             world.spawn(audit(part, own[:VICTIM_KEYS], [node]), name="victim")
@@ -82,14 +84,14 @@ class Examiner:
         found |= {"problem": problem} if problem else {}
         return Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
 
-    def _choose_keys(self, part: Session) -> list[str]:
-        return part.keys.choose_for_round(part.workload, KEYS_MAX, is_loaded=self._load.is_continuous)
+    def _choose_keys(self, part: Session, count: int) -> list[str]:
+        return part.keys.choose_for_round(part.workload, count, is_loaded=self._load.is_continuous)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:
         session, cluster = self._session, self._session.cluster
         parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
         comparison = Comparison(session, stopwatch)
-        if keys := [(part, key) for part in parts for key in self._choose_keys(part)]:
+        if keys := [(part, key) for part in parts for key in self._choose_keys(part, COMPARED_KEYS_MAX)]:
             # If every node has served reads before the first fault, none of them is a standby.
             formed, members = cluster.formation.first, {*session.world.nodes} - cluster.unusable
             is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
@@ -103,7 +105,6 @@ class Examiner:
     async def _await_nodes(self, stopwatch: Stopwatch) -> str:
         """Waits until all nodes serve clients, and the cluster has formed. Returns what is wrong if that takes too long."""
         session, world = self._session, self._session.world
-        await start_exited_nodes(session)
         limit_ns = max(session.test.recovery_ns, world.restart_ns)
         end_ns = world.now_ns() + limit_ns
         while True:

@@ -1,5 +1,7 @@
 """Times the convergence after a round. checkers/health/agreement.py says what the times mean."""
 
+from typing import Self
+
 import msgspec
 
 from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, RoundTime, Unit
@@ -19,12 +21,18 @@ class Stopwatch:
 
     def __init__(self, session: Session, number: int, stopped_ns: int) -> None:
         nemesis = session.nemesis
-        self._session, self._number, self._stopped_ns = session, number, stopped_ns
+        self._session, self.round, self._stopped_ns = session, number, stopped_ns
         self._has_tail = stopped_ns - nemesis.completed_ns > MOMENT_NS or not nemesis.ended_ns
         self.began_ns = max(nemesis.ended_ns, stopped_ns * self._has_tail)
         self._lower_ns = 0
         self._what = ""
         self._curve: list[tuple[int, int]] = []
+        self._is_resumed = False
+
+    def resume(self) -> Self:
+        """Goes on with the same time, for a comparison of more data. That time counts only if this data differs."""
+        self._is_resumed, self._what = True, ""
+        return self
 
     @property
     def pause_ns(self) -> int:
@@ -47,10 +55,10 @@ class Stopwatch:
 
     def record(self, upper_ns: int | None, unit: Unit, nodes: tuple[str, ...]) -> None:
         """Records the time, if these nodes were compared at all. `upper_ns` is None if they were never seen to agree."""
-        if not self._curve or len(nodes) < 2:
+        if not self._curve or len(nodes) < 2 or (self._is_resumed and not self._what):
             return
         time = RoundTime(
-            round=self._number,
+            round=self.round,
             began_ns=self.began_ns,
             after="write" if self._has_tail else "heal",
             lower_ns=self._lower_ns,

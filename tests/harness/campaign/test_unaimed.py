@@ -193,7 +193,7 @@ def test_each_run_in_rounds_leaves_out_other_operations() -> None:
 
 def test_a_backup_is_never_restored_while_a_node_has_left() -> None:
     test = make_test(Etcd(), world=sunder.Docker(nodes=5), faults=[Backup, MEMBERSHIP], time_seconds=300)
-    planned = [tag_of(each.fault) for each in plan_faults(test)]
+    planned = [tag_of(each.fault) for each in plan_faults(test)][:-1]  # the end may cut off the last round
     assert {"leave", "end-custom"} <= {*planned}
     assert {then for first, then in pairwise(planned) if first == "leave"} == {"settle-ring"}
     assert {then for first, then in pairwise(planned) if first == "custom"} == {"end-custom"}

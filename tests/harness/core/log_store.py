@@ -7,7 +7,16 @@ import sunder
 
 MS, SECOND = 10**6, 10**9
 
-DEFECTS = ("none", "version-wraps", "skips-gap", "serves-before-replay", "stuck-for-a-minute", "fixed-rows")
+DEFECTS = (
+    "none",
+    "version-wraps",
+    "skips-gap",
+    "serves-before-replay",
+    "stuck-for-a-minute",
+    "fixed-rows",
+    "refuses-reads-after-restart",
+    "applies-one-write-late",
+)
 
 
 class Server:
@@ -44,12 +53,27 @@ class Server:
         while True:
             status, entries = await self.forward(["pull", "", position])
             if status == "ok":
-                if not (self.defect == "skips-gap" and self.age_ns - heard_ns > SECOND):
-                    self.data.update(entries)
+                self.apply(entries, after_gap=self.age_ns - heard_ns > 400 * MS)
                 position, heard_ns = position + len(entries), self.age_ns
             await self.runtime.sleep(50 * MS)
 
+    def apply(self, entries: list[Any], *, after_gap: bool) -> None:
+        self.log += entries
+        keys = [key for key, _ in entries]
+        late = [key for key in keys if keys.count(key) == 1][
+            : after_gap and self.defect == "applies-one-write-late"
+        ]
+        for key in late:
+            self.runtime.call_later(20 * SECOND, lambda key=key: self.data.update({key: dict(self.log)[key]}))
+        if not (after_gap and self.defect == "skips-gap"):
+            self.data.update(each for each in entries if each[0] not in late)
+
     def execute(self, f: str, key: str, value: Any) -> tuple[str, Any]:
+        is_starting = self.starts > 1 and self.age_ns < 6 * SECOND
+        if f == "cas" or (
+            self.defect == "refuses-reads-after-restart" and f == "get" and key and is_starting
+        ):
+            return "refused", None
         if f in ("pull", "get"):
             return "ok", self.log[value:] if f == "pull" else self.data.get(key)
         self.writes[key] = self.writes.get(key, 0) + 1

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from commands import printed, refused
 from containers import node_image
-from log_store import EventualLogStore, LogStore
+from log_store import Client, EventualLogStore, LogStore
 
 import sunder
 from sunder.checkers.health.agreement import Bounds
@@ -19,7 +19,7 @@ from sunder.harness.config.configuration import read_saved_settings
 from sunder.harness.results.report import agreement
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
-from sunder.workloads import REGISTER
+from sunder.workloads import CAS_REGISTER, REGISTER
 from sunder.workloads.keys import generation_of
 
 
@@ -114,6 +114,49 @@ def test_a_member_that_is_stuck_for_a_while_is_seen_although_it_recovers() -> No
     )
 
 
+def with_client(base: type[LogStore], **attributes: Any) -> LogStore:
+    return type("Mine", (base,), {"client": type("Own", (Client,), attributes)})()
+
+
+def test_a_kind_of_operation_that_never_succeeds_is_no_test() -> None:
+    async def cas(self: Client, key: str, old: Any, new: Any) -> Any:
+        return await self.ask("cas", key, [old, new])
+
+    result = run(with_client(LogStore, cas=cas), [PAUSE], workload=CAS_REGISTER, time_seconds=6)
+    assert result.verdict == "unknown" and "cas operations succeeded" in result.message
+
+
+def test_the_end_of_a_round_hides_no_outage() -> None:
+    database = LogStore(defect="refuses-reads-after-restart")
+    result = run(database, [KILL], nemesis_interval_seconds=2, outage_max_seconds=4, seed=2)
+    assert [each.checker for each in result.checks if each.fails] == ["outages"]
+
+
+def test_a_load_that_writes_only_during_faults_gets_all_its_rounds() -> None:
+    database = with_client(LogStore, load=lambda _, now: "write" if now.faults else "read")
+    result = run(database, [PARTITION], nemesis_interval_seconds=2, time_seconds=8)
+    assert result.verdict == "valid" and len(list_settles(result)) > 1, result
+
+
+def test_rounds_begin_at_a_very_low_rate() -> None:
+    result = run(LogStore(), [PAUSE], rate=0.15, time_seconds=100, recovery_time_seconds=1)
+    assert result.verdict == "valid", result
+
+
+def test_nodes_that_never_serve_do_not_hold_up_the_rounds() -> None:
+    async def open(self: Client, node: sunder.Node) -> None:
+        vars(self)["is_standby"] = node.name != "n1"
+
+    async def ask(self: Client, *words: Any) -> Any:
+        if vars(self)["is_standby"]:
+            raise sunder.Definite("standby")
+        return await Client.ask(self, *words)
+
+    five = {"world": sunder.Simulator(nodes=5), "nemesis_interval_seconds": 1}
+    history = run(with_client(LogStore, open=open, ask=ask), [PAUSE], **five).history
+    assert history.event(history.phases["heal"]).time < 30e9
+
+
 # The convergence time
 
 
@@ -146,6 +189,14 @@ def test_the_limit_holds_for_each_round() -> None:
     [anomaly] = result.anomalies
     assert "must agree within 10 s of the last heal, but agreed only after 11." in anomaly.message
     assert "in round 1" in anomaly.message and not anomaly.unproven
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keys", [10, 1000])
+def test_one_write_of_a_round_that_arrives_late_breaks_the_limit(keys: int) -> None:
+    late = EventualLogStore(reads="local", defect="applies-one-write-late")
+    result = run(late, [PARTITION], rate=200, time_seconds=6, nemesis_interval_seconds=3, keys=keys)
+    assert {each.kind for each in result.anomalies} == {"slow"}
 
 
 def test_the_report_draws_every_round(result: sunder.Result) -> None:
@@ -223,6 +274,19 @@ def test_no_key_retires_if_the_client_cannot_use_new_keys() -> None:
     assert not any(generation_of(op.key) for op in result.history.client)
     [said] = (each.not_judged for each in result.checks if each.checker == "availability")
     assert said.startswith("keys that retire, because no read showed a write of the new key")
+
+
+@pytest.mark.parametrize("defect", ["none", "fixed-rows"])
+def test_a_replay_proves_new_keys_as_its_run_did(defect: str) -> None:
+    result = run(EventualLogStore(defect=defect), [KILL, PAUSE], time_seconds=4)
+    assert sunder.replay(result).history.events == result.history.events
+
+
+def test_a_key_that_the_client_names_keeps_its_name() -> None:
+    database = with_client(EventualLogStore, load=lambda _, now: ("write", "urgent", now.number + 1))
+    assert {op.key for op in run(database, time_seconds=2).history.client if isinstance(op.process, int)} == {
+        "urgent"
+    }
 
 
 # Options that rounds have replaced

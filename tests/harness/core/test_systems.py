@@ -298,7 +298,9 @@ class Shop(sunder.Database):
 def test_a_misspelt_or_removed_name_is_refused_with_the_right_one(base: type, name: str, meant: str) -> None:
     with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`, .* `{meant}`"):
         type("Mine", (base,), {name: True})
-    type("Mine", (base,), {f"_{name}": True, "cluster_token": "a"})
+    with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`"):
+        type("Mine", (type("Mixin", (), {name: True}), base), {})
+    type("Mine", (base,), {f"_{name}": True, "ports": (), "commands": (), "replica": 1})
 
 
 def test_a_class_describes_a_system_completely() -> None:
