@@ -21,7 +21,7 @@ from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
 from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import pacing
-from sunder.nemeses.fault import Disruption, Rollback
+from sunder.nemeses.fault import Disruption, Rollback, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import API
 
@@ -253,6 +253,7 @@ def guesses(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Schedule]:
     """Yields small parts of the schedule that may be enough to cause the anomaly, the most likely first.
 
     The first guesses contain only a few operations on one key and a single fault, because most bugs need no more.
+    The round of the witness comes next.
     """
     if anomaly is None or not (mine := [o for o in schedule.ops if o.order in anomaly.witness]):
         return
@@ -271,11 +272,32 @@ def guesses(schedule: Schedule, anomaly: Anomaly | None) -> Iterator[Schedule]:
             for disruption in (*([disruption] for disruption in near), [])
             for ops in (mine, of_key)
         ),
+        *_select_rounds(schedule, first, last),
         ([o for o in so_far if o.time >= first - CONCURRENT_NS], faults),
         (so_far, faults),
     ):
         if ops or standing:
             yield part(schedule, ops, standing, anomaly)
+
+
+def _select_rounds(
+    schedule: Schedule, first_ns: int, last_ns: int
+) -> Iterator[tuple[list[TimedOp], list[TimedFault]]]:
+    """Yields the events of the round in which the witness begins, then those of all rounds that it spans.
+
+    Yields nothing for a run of one round.
+    """
+    ends = [f.time for f in schedule.faults if isinstance(f.fault, Settle)]
+    if not ends:
+        return
+    after_ns = max((end for end in ends if end < first_ns), default=-1)
+    for until_ns in sorted(
+        {min((end for end in ends if end >= ns), default=inf) for ns in (first_ns, last_ns)}
+    ):
+        yield (
+            [o for o in schedule.ops if after_ns < o.time <= until_ns],
+            [f for f in schedule.faults if after_ns < f.time <= until_ns],
+        )
 
 
 def disruptions_of(schedule: Schedule) -> list[TimedFault]:

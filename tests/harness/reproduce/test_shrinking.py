@@ -31,7 +31,7 @@ from sunder.harness.reproduce.shrinking import (
     guesses,
 )
 from sunder.nemeses.base import Link
-from sunder.nemeses.fault import Kill, Partition, Restart
+from sunder.nemeses.fault import Kill, Partition, Restart, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 PARTITION = Partition("halves", (("n1", "n2"), ("n2", "n1"), ("n1", "n3")))
@@ -101,6 +101,22 @@ def test_the_first_candidates_are_the_witness_and_its_key_with_the_last_fault() 
     assert witness.keys == ("k7",)
     assert len(others[-1].ops) == 200, "at last whatever had begun until then, or soon after"
     assert list(guesses(given, None)) == []
+
+
+def test_a_failure_that_needs_several_faults_is_shrunk_to_its_round_first() -> None:
+    steps = (PARTITION, Kill(("n1",)), Restart(("n1",)), Settle())
+    times = range(50_000_000, 1_650_000_000, 100_000_000)
+    faults = tuple(TimedFault(time, steps[i % 4], 200 + i) for i, time in enumerate(times))
+    given, third_round = msgspec.structs.replace(schedule(), faults=faults), faults[8:12]
+    accepted: list[Schedule] = []
+    Minimiser(
+        given,
+        lambda candidate: Judged(set(candidate.faults) >= set(third_round[:2]), ""),
+        guesses=guesses(given, Anomaly(kind="vanished", key="k5", message="", witness=(125, 145))),
+        tell=lambda minimiser, _: accepted.append(minimiser.best),
+    ).run()
+    assert accepted[0].faults == third_round
+    assert all(faults[7].time < op.time <= faults[11].time for op in accepted[0].ops)
 
 
 def test_events_that_only_let_time_pass_are_removed() -> None:
