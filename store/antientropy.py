@@ -131,7 +131,7 @@ class AntiEntropy:
                         rest.clear()
             return repaired
 
-        lanes = [start_task(self._runtime, lane(), f"reconcile-{peer}") for _ in rest[:LANES]]
+        lanes = [start_task(self._runtime, lane, name=f"reconcile-{peer}") for _ in rest[:LANES]]
         for done in lanes:
             complete = await done and complete
         return complete

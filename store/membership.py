@@ -254,7 +254,7 @@ class Membership:
             for durable in waiting:
                 await durable
 
-        return start_task(self._runtime, finish(), "keep-for-homes")
+        return start_task(self._runtime, finish, name="keep-for-homes")
 
     def _send_seldom(self, dst: str, message: messages.Message) -> None:
         now_ns = self._runtime.clock.mono_ns()

@@ -112,7 +112,7 @@ class Reaper:
         self._tombstones[token_range] = count
         for begin in range(0, len(expired), BURIALS):
             batch = expired[begin : begin + BURIALS]
-            for buried in [start_task(c.runtime, expiry.bury(c, key), "bury") for key in batch]:
+            for buried in [start_task(c.runtime, expiry.bury, c, key, name="bury") for key in batch]:
                 await buried
         return old
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from sunder.store.runtime import Future, Runtime
@@ -16,12 +16,15 @@ def when(durable: Future | None, action: Callable[..., object], *args: Any) -> N
         durable.add_done_callback(lambda _: action(*args))
 
 
-def start_task(runtime: Runtime, coroutine: Coroutine[Any, Any, Any], name: str) -> Future:
-    """Starts a coroutine as a task. Returns a future that gets the coroutine's result."""
+def start_task(runtime: Runtime, function: Callable[..., Awaitable[Any]], *args: Any, name: str) -> Future:
+    """Runs `function(*args)` as a task. Returns a future that gets its result.
+
+    The task makes the call, so a node that dies before the task begins leaves no coroutine behind.
+    """
     future = runtime.future()
 
     async def run() -> None:
-        future.set_result(await coroutine)
+        future.set_result(await function(*args))
 
     runtime.spawn(run(), name=name)
     return future
