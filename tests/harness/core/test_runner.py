@@ -130,8 +130,11 @@ def test_a_run_that_continues_with_another_seed_is_the_same_until_then() -> None
 
 def test_the_faults_of_a_run_are_those_that_a_dry_run_prints(result: Result) -> None:
     planned = [msgspec.json.decode(msgspec.json.encode(t.fault)) for t in faults_of(settings(), 5)]
-    healed = result.history.phases["heal"]
-    assert [o.invoke.value for o in result.history.nemesis if o.index < healed] == planned
+    done = [o.invoke for o in result.history.nemesis if o.index < result.history.phases["heal"]]
+    assert [op.value for op in done[: len(planned)]] == planned
+    assert all(op.meta.get("heal") for op in done[len(planned) :]), (
+        "the last step `settle` heals what is left"
+    )
 
 
 def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> None:
