@@ -30,8 +30,8 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.reseeding import RareMoments
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.report import agreement, costs
-from sunder.harness.results.tally import make_tally
+from sunder.harness.results.report import costs
+from sunder.harness.results.tally import make_tally, read_agreement
 
 KEPT = (Valid.INVALID, Valid.HARNESS_ERROR)
 """The folder of a simulated run is kept only if the run has one of these verdicts. The folders of runs on real nodes
@@ -111,7 +111,7 @@ def work(
         error = traceback.format_exc()
     # After a harness error, don't measure outages, because they may not be the database's fault.
     cost = None if result.verdict is Valid.HARNESS_ERROR else costs.read_costs(result.checks)
-    agreed = None if result.verdict is Valid.HARNESS_ERROR else agreement.read_agreement(result.checks)
+    agreed = None if result.verdict is Valid.HARNESS_ERROR else read_agreement(result.checks)
     brief = Result(
         verdict=result.verdict,
         message=f"{result.message} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"

@@ -7,8 +7,10 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
+import msgspec
+
+from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.verdict import Verdict
-from sunder.harness.results.report.agreement import read_agreement
 from sunder.harness.results.wording import count
 
 Tally = Mapping[str, int]
@@ -28,6 +30,24 @@ _SOURCES = {
 
 def name_bucket(seconds: float) -> str:
     return f"rounds within {seconds:g} s"
+
+
+def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
+    """Returns the convergence time. Returns None if the replicas were not compared, or if the checker did not run."""
+    evidence = next((v.evidence.get("agreement") for v in verdicts if v.checker == "convergence"), None)
+    try:
+        found = msgspec.convert(evidence, Agreement)
+    except msgspec.ValidationError:  # somebody else may have written the results
+        return None
+    numbers = (
+        found.seconds or 0,
+        found.watched_seconds,
+        found.limit_seconds or 0,
+        found.differed_seconds,
+        *(x for point in found.curve for x in point),
+        *(x or 0 for each in found.rounds for x in (each.round, each.lower, each.upper, each.siblings)),
+    )
+    return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
 
 
 def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:

@@ -282,7 +282,7 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
             screen.out(f"{word:8} {said}")
     if cost := costs.read_costs(result.checks):
         screen.out(f"down     {costs.in_words(cost)}")
-    if time := agreement.read_agreement(result.checks):
+    if time := tally.read_agreement(result.checks):
         screen.out(f"agreed   {agreement.in_words(time)}")
     for verdict in result.checks:
         if verdict.checker == "resources" and (growth := verdict.evidence.get("summary")):

@@ -2,12 +2,9 @@
 
 import math
 import statistics
-from collections.abc import Iterable, Sequence
-
-import msgspec
+from collections.abc import Sequence
 
 from sunder.checkers.health.agreement import Agreement, Bounds
-from sunder.checkers.verdict import Verdict
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
 from sunder.harness.results.wording import duration
@@ -17,34 +14,17 @@ LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124
 """The edges of the area in which the curve is drawn."""
 
 
-def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
-    """Returns the convergence time. Returns None if the replicas were not compared, or if the checker did not run."""
-    evidence = next((v.evidence.get("agreement") for v in verdicts if v.checker == "convergence"), None)
-    try:
-        found = msgspec.convert(evidence, Agreement)
-    except msgspec.ValidationError:  # somebody else may have written the results
-        return None
-    numbers = (
-        found.seconds or 0,
-        found.watched_seconds,
-        found.limit_seconds or 0,
-        found.differed_seconds,
-        *(x for point in found.curve for x in point),
-        *(x or 0 for each in found.rounds for x in (each.round, each.lower, each.upper, each.siblings)),
-    )
-    return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
-
-
 def in_words(time: Agreement) -> str:
     """Describes the convergence time.
 
+    >>> from msgspec.structs import replace
     >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)))
     >>> in_words(time)
     'within 2.5 s of the last heal, but not before 2 s'
-    >>> in_words(msgspec.structs.replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
+    >>> in_words(replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
     'not within 3 s of the last heal: 4 of the keys still differed (limit: 1 s)'
     >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper) for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
-    >>> in_words(msgspec.structs.replace(time, rounds=tuple(rounds)))
+    >>> in_words(replace(time, rounds=tuple(rounds)))
     'within 2.5 s of the last heal, but not before 2 s, in the slowest of 3 rounds (median: 300 ms)'
     """
     notes = [] if time.limit_seconds is None else [f"limit: {_text(time.limit_seconds)}"]

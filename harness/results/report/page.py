@@ -80,7 +80,7 @@ def render(
             history.header.families,
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
-            agreement.chart(time) if (time := agreement.read_agreement(verdicts)) else None,
+            agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
             run.shown_faults,
         ),
         "API": api.describe_api(verdicts),
@@ -140,7 +140,7 @@ def _verdict(
         "writes": tally.describe_writes(counted) or None,
         "siblings": tally.describe_siblings(counted) or None,
         "replicas agreed": agreement.in_words(time)
-        if (time := agreement.read_agreement(result.checks))
+        if (time := tally.read_agreement(result.checks))
         else None,
         "workload": header.workload or "—",
         "system": header.system,

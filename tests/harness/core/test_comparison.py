@@ -21,6 +21,7 @@ from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
+from sunder.harness.results.tally import read_agreement
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
@@ -101,7 +102,7 @@ def behind_until(seconds: float) -> Answers:
 def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -> None:
     found = ended(behind_until(4), WEAK)
     assert {verdict.valid for verdict in found.values()} == {Valid.VALID}
-    time = agreement.read_agreement(found.values())
+    time = read_agreement(found.values())
     assert time is not None
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
     assert agreement.in_words(time).endswith("(limit: 10 s)")
@@ -175,7 +176,7 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
         )
 
     fast = run("20s")
-    time = agreement.read_agreement(fast.checks)
+    time = read_agreement(fast.checks)
     assert fast.verdict is Valid.VALID
     assert time is not None
     assert 0 < time.differed_seconds < (time.seconds or 0)

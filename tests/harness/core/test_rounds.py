@@ -17,6 +17,7 @@ import sunder
 from sunder.checkers.health.agreement import Bounds
 from sunder.harness.config.configuration import read_saved_settings
 from sunder.harness.results.report import agreement
+from sunder.harness.results.tally import read_agreement
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
 from sunder.workloads import CAS_REGISTER, REGISTER
@@ -36,7 +37,7 @@ def run(database: sunder.Database, faults: str | Sequence[Any] = (), **more: Any
 
 
 def list_times(result: sunder.Result) -> Sequence[Bounds]:
-    time = agreement.read_agreement(result.checks)
+    time = read_agreement(result.checks)
     assert time is not None
     return time.rounds
 
@@ -200,7 +201,7 @@ def test_one_write_of_a_round_that_arrives_late_breaks_the_limit(keys: int) -> N
 
 
 def test_the_report_draws_every_round(result: sunder.Result) -> None:
-    time = agreement.read_agreement(result.checks)
+    time = read_agreement(result.checks)
     assert time is not None
     assert agreement.chart(time).count("<title>Round ") == len(list_settles(result))
 
