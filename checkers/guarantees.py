@@ -3,13 +3,10 @@
 If a guarantee is malformed, its checker reports the mistake and does not judge the history.
 """
 
-from collections.abc import Iterable
 from typing import Annotated, Any, Literal, TypeVar, get_args
 
 import msgspec
 
-from sunder.checkers.isolation_levels import LEVELS
-from sunder.checkers.isolation_levels import Guarantee as Isolation
 from sunder.checkers.verdict import get_guarantee_options
 from sunder.history.history import History, Operation
 
@@ -28,10 +25,6 @@ Consistency = Literal["eventual", "serializable", "sequential", "ordered-sequent
 """The consistency levels of sets, counters, banks and ids, weaker ones first (checkers/consistency.py)."""
 
 CONSISTENCY_LEVELS: tuple[str, ...] = get_args(Consistency)
-
-HAVE_CONSISTENCY = ("set_full", "counter", "bank", "unique_ids")
-"""The checkers whose guarantee has a consistency level. All other checkers, such as `queue`, always judge the strictest
-level."""
 
 
 class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -242,82 +235,6 @@ class ResourceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         return {name: limit for name, limit in limits.items() if limit}
 
 
-GUARANTEE_TYPES: dict[str, Any] = {
-    "lost_writes": bool | Losses,
-    "siblings": bool,
-    "resurrection": bool,
-    "convergence": bool | ConvergenceGuarantee,
-    "sessions": bool | SessionGuarantee,
-    "durability": bool | DurabilityGuarantee,
-    "linearizability": bool | RegisterGuarantee,
-    "causal": bool,
-    "sequential": bool | Literal["ordered-sequential"],
-    "counter": bool | CounterGuarantee,
-    "set_full": bool | SetGuarantee,
-    "transactions": bool | Literal[*LEVELS] | Isolation,
-    "bank": bool | BankGuarantee,
-    "queue": bool | QueueGuarantee,
-    "partitioned_log": bool,
-    "watch": bool,
-    "lock": bool | LockGuarantee,
-    "api": bool | ApiGuarantee,
-    "commands": bool,
-    "write_skew": bool,
-    "unique_ids": bool | UniqueIdsGuarantee,
-    "cart": bool,
-    "availability": bool | LoadGuarantee,
-    "outages": Literal[False] | OutageGuarantee,
-    "logs": bool,
-    "crashes": bool | CrashGuarantee,
-    "properties": PropertiesGuarantee,
-    "formation": bool,
-    "digests": bool | DigestsGuarantee,
-    "preload": bool,
-    "resources": Literal[False] | ResourceGuarantee,
-}
-"""Maps each checker to the type of its guarantee. Every guarantee may also be `false`."""
-
-ALSO_READ: dict[str, tuple[str, ...]] = {
-    "resurrection": ("lost_writes", "convergence"),
-    "convergence": ("lost_writes",),
-    "lost_writes": ("convergence", "linearizability"),
-    "sessions": ("lost_writes", "linearizability"),
-    "sequential": ("linearizability",),
-    "bank": ("transactions",),
-    "logs": ("crashes",),
-}
-"""Maps a checker to the other checkers whose guarantees it also reads. For example, `convergence` reads the guarantee
-of `lost_writes`."""
-
-
-def also_read(checkers: Iterable[str]) -> set[str]:
-    """Returns the guarantees that these checkers read in addition to their own."""
-    return {name for checker in checkers for name in ALSO_READ.get(checker, ())}
-
-
-def usual_guarantee(checker: str) -> Any:
-    """Returns what a checker judges if the user names it, although the database declares no such guarantee.
-
-    Returns None if the guarantee needs parameters that only the user knows, such as a limit.
-    """
-    return {"outages": None, "properties": None, "resources": None}.get(checker, True)
-
-
 def guarantee_of(history: History, checker: str, kind: type[T]) -> T:
     """Returns the guarantee that a checker judges. Options that the header does not declare have their default values."""
     return msgspec.convert(get_guarantee_options(history, checker), kind)
-
-
-def malformed_guarantee(history: History, checker: str) -> str:
-    """Says what is wrong with the guarantees that the checker reads. Returns "" if all are valid."""
-    for name in (checker, *ALSO_READ.get(checker, ())):
-        given = history.header.guarantees.get(name)
-        if not given or name not in GUARANTEE_TYPES:
-            continue
-        try:
-            msgspec.convert(given, GUARANTEE_TYPES[name])
-        except msgspec.ValidationError as problem:
-            message = str(problem).replace("`", "").replace(" - at $", " at ")
-            shown = msgspec.json.encode(given).decode()[:60]
-            return f"the header declares {name} as {shown}, which is not valid: {message}"
-    return ""

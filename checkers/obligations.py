@@ -6,17 +6,15 @@ proves stays open, so a new feature cannot be valid before it says what proves i
 user can take one away, with a waiver.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.guarantees import ResourceGuarantee
-from sunder.checkers.registry import GUARANTEES, OF_EVERY_SYSTEM
+from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
-from sunder.history.op import BACKUP, Header
+from sunder.history.op import Header
 
 
 class Status(StrEnum):
@@ -43,7 +41,8 @@ class Obligation(msgspec.Struct, frozen=True, kw_only=True):
     def claim(self) -> str:
         """What must be true, in words."""
         kind, _, subject = self.name.partition(":")
-        return KINDS[kind][1].format(subject) if kind in KINDS else GUARANTEES.get(kind, "")
+        checker = find_checker(checker_of(self.name))
+        return checker.kinds[kind].format(subject) if kind in checker.kinds else checker.claim
 
 
 class Decision(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,29 +58,6 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     """All that the run had to prove, and whether each one is met, broken, open or waived."""
 
 
-KINDS = {
-    "node": ("crashes", "{} never crashes, and returns after every fault"),
-    "log": ("logs", "{} raises no alarm in its log"),
-    "fault": ("faults", "faults of the family {} hit the database, and last until they are healed"),
-    "heal": ("faults", "faults of the family {} end when they are healed"),
-    "property": ("properties", "the property {} holds whenever it is evaluated"),
-    "effects": ("api", "the answers that are compared show the effects of writes"),
-    "pairs": ("api", "every operation answers, and every pair of them runs at once"),
-    "difference": ("api", "the reference answers the same, but {}"),
-    "limit": ("resources", "no node exceeds the limit for {}"),
-    "load": ("availability", "enough operations succeed, during the faults and after them"),
-}
-"""The obligations that are not named after a checker, each with the checker that proves it and with its claim."""
-
-NEED_RECOVERY = ("availability", "outages", "convergence", "digests")
-"""The guarantees that hold only if all faults end. A fault that sunder could not heal may break them."""
-
-ALARMS = ("crashes", "logs")
-"""The checkers whose anomalies come first, because other anomalies are often their consequences."""
-
-LOSSES = frozenset({"lost_writes", "set_full", "cart", "durability"})
-"""The checkers that look for lost data. Their anomalies come next."""
-
 HARNESS = "harness"
 """The verdict for a failure of sunder has this name in place of a checker's name."""
 
@@ -90,62 +66,31 @@ def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True)
     """Returns the names of a test's obligations.
 
     `checkers` are those that judge the answers of the workload. Each counts if the header declares its guarantee, or if
-    it comes from a plugin. `is_run` is False for a history that has only operations, such as one from another tool.
+    it needs none. `is_run` is False for a history that has only operations, such as one from another tool.
 
     >>> guaranteed = {"linearizability": True, "crashes": True}
     >>> obligations(Header(nodes=("n1",), guarantees=guaranteed, families=("kill",)), ["linearizability", "sessions"])
     ('linearizability', 'node:n1', 'load', 'fault:kill', 'heal:kill')
     """
-    counted = [name for name in checkers if header.guarantees.get(name) or name not in GUARANTEES]
-    counted += [name for name in OF_EVERY_SYSTEM if header.guarantees.get(name)]
-    found = [each for name in counted for each in proved_by(name, header)]
-    has_clients = is_run and "commands" not in found  # a test template proves its own load
-    return tuple(dict.fromkeys([*found, *["load"] * has_clients, *_of_faults(header)]))
-
-
-def proved_by(checker: str, header: Header) -> list[str]:
-    """Returns the obligations that a guarantee yields. Most guarantees yield one, which has the checker's name."""
-    match checker:
-        case "crashes" if header.nodes:
-            return [f"node:{node}" for node in header.nodes]
-        case "logs" if header.nodes:
-            return [f"log:{node}" for node in header.nodes]
-        case "properties":
-            return [f"property:{name}" for name in _properties(header.guarantees.get(checker))] or [checker]
-        case "resources":
-            return [f"limit:{name}" for name in _limits(header.guarantees.get(checker))] or [checker]
-        case "api":
-            return ["api", "effects", "pairs"]
-        case "faults":
-            return [*_of_faults(header)] or [checker]
-        case "outages" if not header.families:
-            return []  # only the time after a fault is limited
-        case _:
-            return [checker]
-
-
-def _of_faults(header: Header) -> Iterator[str]:
-    for family in header.families:
-        yield from ["restore"] if family == BACKUP else [f"fault:{family}", f"heal:{family}"]
-
-
-def _properties(declared: Any) -> list[str]:
-    kinds = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
-    named = [kinds.get("always"), kinds.get("grows")]
-    return [name for each in named if isinstance(each, dict) for name in cast("dict[str, Any]", each)]
-
-
-def _limits(declared: Any) -> list[str]:
-    try:
-        return [*msgspec.convert(declared, ResourceGuarantee).by_resource()]
-    except msgspec.ValidationError:  # the checker says what is wrong
-        return []
+    counted = [
+        each
+        for each in map(find_checker, checkers)
+        if each.guarantee is None or header.guarantees.get(each.name)
+    ]
+    declared = (CHECKERS[name] for name in CHECKERS if header.guarantees.get(name))
+    counted += [each for each in declared if each.subject == "run"]
+    found = [name for each in counted for name in each.list_obligations(header)]
+    found += ["load"] * (is_run and not any(each.proves_load for each in counted))
+    found += CHECKERS["faults"].list_obligations(header) if header.families else []
+    return tuple(dict.fromkeys(found))
 
 
 def checker_of(obligation: str) -> str:
     """Returns the name of the checker that proves an obligation."""
     kind = obligation.partition(":")[0]
-    return KINDS[kind][0] if kind in KINDS else kind
+    return (
+        kind if kind in CHECKERS else next((name for name in CHECKERS if kind in CHECKERS[name].kinds), kind)
+    )
 
 
 def waiver_of(obligation: str, waived: Mapping[str, str]) -> str | None:
@@ -171,7 +116,10 @@ def decide(
         ]
     if unhealed := next((o for o in found if o.name.startswith("heal:") and o.status is Status.OPEN), None):
         cause = f"{unhealed.name} is open"
-        found = [_reopen_obligation(each, cause) if each.name in NEED_RECOVERY else each for each in found]
+        found = [
+            _reopen_obligation(each, cause) if find_checker(each.name).needs_recovery else each
+            for each in found
+        ]
     checks = sorted(
         (_mark_if_judged(each, found, failed=bool(failure)) for each in verdicts), key=_importance
     )
@@ -257,13 +205,15 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
     return replace(with_anomalies(verdict, kept), judged=True)
 
 
-def _importance(verdict: Verdict) -> tuple[bool, int, bool, bool]:
-    alarm = ALARMS.index(verdict.checker) if verdict.fails and verdict.checker in ALARMS else len(ALARMS)
+def _importance(verdict: Verdict) -> tuple[bool, ...]:
+    """Crashes and alarms come first, because other anomalies are often their consequences. Lost data comes next."""
+    found = find_checker(verdict.checker).finds if verdict.fails else ""
     return (
         verdict.checker != HARNESS,
-        alarm,
+        found != "crash",
+        found != "alarm",
         not (verdict.fails and verdict.loses),
-        not (verdict.fails and verdict.checker in LOSSES),
+        found != "loss",
     )
 
 

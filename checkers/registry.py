@@ -1,125 +1,63 @@
 """All checkers by name, and `check_all`, which runs several of them on one history."""
 
-from collections import UserDict
+import re
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from importlib import import_module
 from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.guarantees import malformed_guarantee
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.verdict import Checker, OverBudget, Undecidable, Valid, Verdict, conclude
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
 from sunder.history.history import History, Malformed, TooLarge
 from sunder.history.stored import Shortened
+from sunder.registry import Registry
 
-FOLDERS = {
-    "registers": "lost_writes resurrection sessions causal sequential linearizability watch lock staleness",
-    "dynamo": "siblings convergence durability invariants",
-    "collections": "set_full cart counter queue partitioned_log unique_ids",
-    "transactions": "bank write_skew",
-    "api": "api",
-    "health": "availability outages logs crashes properties formation digests preload resources faults restore commands",
-}
-"""The checkers in each folder."""
-
-MODULES = {name: f"{folder}.{name}" for folder, names in FOLDERS.items() for name in names.split()}
-MODULES["transactions"] = "transactions.isolation"
-
-
-class Checkers(UserDict[str, type[Checker]]):
-    """The checkers by name.
-
-    For example, the checker `set_full` is the class `SetFull` in `checkers/collections/set_full.py`. Each checker is imported only
-    when it is used, so that sunder starts quickly. Until then, its value here is the base class `Checker`.
-    """
-
-    def __getitem__(self, key: str) -> type[Checker]:
-        if self.data[key] is Checker:
-            module = import_module(f"sunder.checkers.{MODULES[key]}")
-            self.data[key] = getattr(module, key.title().replace("_", ""))
-        return self.data[key]
+BUILT_IN = """
+    registers.lost_writes dynamo.siblings registers.resurrection dynamo.convergence dynamo.durability
+    registers.sessions registers.causal registers.sequential registers.linearizability
+    collections.set_full collections.cart collections.counter transactions.isolation:transactions transactions.bank
+    collections.queue collections.partitioned_log registers.watch registers.lock transactions.write_skew
+    collections.unique_ids api.api health.commands dynamo.invariants health.availability health.outages registers.staleness health.logs
+    health.crashes health.properties health.formation health.digests health.preload health.resources health.faults
+    health.restore
+""".split()  # noqa: SIM905  easier to read than a line for each
+"""The modules of the built-in checkers. For example, `set_full` has the class `SetFull`. Worse anomalies come first."""
 
 
-WHERE_GUARANTEED = (
-    "causal",
-    "sequential",
-    "linearizability",
-    "transactions",
-    "bank",
-    "queue",
-    "partitioned_log",
-    "watch",
-    "lock",
-    "write_skew",
-    "unique_ids",
-    "api",
-    "commands",
-    "invariants",
-)
-"""The expensive checkers. They run only on request, or if the history declares their guarantee."""
+def _locate(entry: str) -> tuple[str, str]:
+    """Returns the name and the place of a built-in checker. The name is that of the module, unless it follows a colon."""
+    name = re.split("[.:]", entry)[-1]
+    return name, f"sunder.checkers.{entry.partition(':')[0]}:{name.title().replace('_', '')}"
 
-OF_EVERY_SYSTEM = (
-    "availability",
-    "outages",
-    "logs",
-    "crashes",
-    "properties",
-    "formation",
-    "digests",
-    "preload",
-    "resources",
-    "faults",
-    "restore",
-)
-"""The checkers that apply to every system. All other checkers that run by default assume the rules of the built-in
-store, for example that a put without a context overwrites nothing."""
 
-GUARANTEES = {
-    "lost_writes": "every acknowledged write is still there, or was replaced by a later one",
-    "siblings": "a read returns several values only if they were written concurrently",
-    "resurrection": "deleted and replaced values never come back",
-    "convergence": "all replicas agree once the faults are over",
-    "durability": "each acknowledged write is on as many nodes as its client asked for",
-    "sessions": "a read is never older than data that was written or read before it",
-    "causal": "every client sees causes before their effects",
-    "sequential": "all clients see the same order of all operations",
-    "linearizability": "each read returns the latest value, as if there were only one copy",
-    "set_full": "every acknowledged element stays in the set",
-    "cart": "items stay in the cart until they are removed, and then stay out",
-    "counter": "every acknowledged increment is counted",
-    "transactions": "concurrent transactions do not disturb each other",
-    "bank": "transfers never change the total of all accounts",
-    "queue": "every message is delivered exactly once",
-    "partitioned_log": "the log keeps every record, once and in order",
-    "watch": "a watch delivers every change, once and in order",
-    "lock": "at most one client holds a lock",
-    "write_skew": "only one of two conflicting transactions succeeds",
-    "unique_ids": "no id is generated twice",
-    "api": "concurrent calls answer as they would one after another",
-    "commands": "every command of the test template exits with 0",
-    "invariants": "the invariants inside the store hold at every step",
-    "availability": "every key can be read once the faults are over",
-    "outages": "clients are served again soon after each fault",
-    "staleness": "clients read recent data",
-    "logs": "no node logs a panic, a failed assertion or another alarm",
-    "crashes": "no node exits unless sunder stops it, and every node comes back",
-    "properties": "the properties that you have defined hold at every moment",
-    "formation": "the nodes form one cluster before the first fault",
-    "digests": "all members report the same digest of their data at the end",
-    "preload": "the data that was there before the test survives it",
-    "resources": "no node exceeds the limits for memory, disk space, open files and latency",
-    "faults": "every requested fault has an effect, and ends when it is healed",
-    "restore": "a restore brings back the data of the backup",
-}
-"""The guarantee that each checker tests, in words."""
-
-CHECKERS = Checkers(dict.fromkeys(GUARANTEES, Checker))
+CHECKERS = Registry[type[Checker]]("checker", dict(map(_locate, BUILT_IN)))
 """All checkers by name, as in `sunder check --checkers NAME`."""
+
+
+def find_checker(name: str) -> type[Checker]:
+    """Returns a checker for its traits. If it is in a plugin that is not loaded, returns one with the default traits."""
+    return CHECKERS.get(name) or type("Missing", (Checker,), {"name": name})
+
+
+def also_read(checkers: Iterable[str]) -> set[str]:
+    """Returns the guarantees that these checkers read in addition to their own."""
+    return {name for checker in checkers for name in find_checker(checker).also_reads}
+
+
+def explain_malformed(checker: str, guarantee: Any) -> str:
+    """Says what is wrong with a guarantee for this checker, or returns ""."""
+    try:
+        msgspec.convert(guarantee, find_checker(checker).guarantee or Any)
+    except msgspec.ValidationError as problem:
+        message = str(problem).replace("`", "").replace(" - at $", " at ")
+        shown = msgspec.json.encode(guarantee).decode()[:60]
+        return f"the header declares {checker} as {shown}, which is not valid: {message}"
+    return ""
+
 
 UNANSWERED = "no operation of a client succeeded, so nothing was tested"
 
@@ -143,6 +81,7 @@ def check_all(
     operations are removed from the witnesses (checkers/witness/minimal_witness.py). Raises Malformed if the history is damaged.
     """
     wanted = list(dict.fromkeys(CHECKERS if names is None else names))
+    of_data = [name for name in wanted if CHECKERS[name].subject != "run"]
     with suppress(TooLarge, MemoryError):  # each checker reports this problem itself
         if not (history.large or history.read_by_kernels):
             # Read all operations here, so that a damaged history raises Malformed before any checker runs. If kernels
@@ -151,12 +90,11 @@ def check_all(
         parameters = history.header.guarantees.get("linearizability")
         has_model = isinstance(parameters, dict) and bool(cast("dict[str, Any]", parameters).get("model"))
         modelled = {"linearizability"} if has_model else set[str]()
-        # Checkers of plugins may accept any values.
-        built_in = GUARANTEES.keys() & wanted
-        shape.check_shape(history, any_values=built_in <= {*OF_EVERY_SYSTEM, *modelled})
+        # Users' checkers may accept any values.
+        typed = {name for name in of_data if CHECKERS[name].guarantee is not None}
+        shape.check_shape(history, any_values=typed <= modelled)
     found: dict[str, Verdict] = {}
     *earlier, latest = timelines(history)
-    of_data = [name for name in wanted if name not in OF_EVERY_SYSTEM]
     for timeline in earlier:
         each = _verdicts(timeline, of_data, around, witnesses=witnesses)
         found |= {name: verdict for name, verdict in each.items() if verdict.valid is Valid.INVALID}
@@ -180,20 +118,13 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
 
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""
-        name = verdict.checker
-        of_clients = name in GUARANTEES and name not in (
-            *OF_EVERY_SYSTEM,
-            "convergence",
-            "invariants",
-            "api",
-            "commands",
-        )
-        found = of_clients and verdict.fails and verdict.anomalies and damage.applies(history)
-        return partial(_judge_part, name) if found else None
+        found = CHECKERS[verdict.checker].first_anomaly and verdict.fails and verdict.anomalies
+        return partial(_judge_part, verdict.checker) if found and damage.applies(history) else None
 
     with suppress(TooLarge, MemoryError, OverBudget), around("witnesses"):
         ordered = [
-            damage.with_first_anomaly(history, v, again) if (again := judge(v)) else v for v in verdicts
+            damage.with_first_anomaly(history, v, again, CHECKERS[v.checker]) if (again := judge(v)) else v
+            for v in verdicts
         ]
         minimal = minimise_witnesses(history, ordered, [CHECKERS[name]() for name in wanted])
         verdicts = [
@@ -215,9 +146,9 @@ def _judge_part(name: str, history: History) -> Verdict:
 
 def run_checker(name: str, history: History, around: Around = nullcontext) -> Verdict:
     """Returns the verdict of one checker. The verdict is 'unknown' if the checker cannot judge the history."""
-    malformed = malformed_guarantee(history, name)
-    if malformed:
-        return conclude(history, name, undecided=malformed)
+    for read in (name, *CHECKERS[name].also_reads):
+        if (given := history.header.guarantees.get(read)) and (malformed := explain_malformed(read, given)):
+            return conclude(history, name, undecided=malformed)
     try:
         with around(name), unwrapped_signals():
             found = CHECKERS[name]().check(history)

@@ -6,12 +6,12 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from enum import StrEnum
 from functools import partial
 from operator import attrgetter
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Literal, TypeVar, cast
 
 import msgspec
 
 from sunder.history.history import History, Operation
-from sunder.history.op import GARBLED
+from sunder.history.op import GARBLED, Header
 
 T = TypeVar("T")
 
@@ -165,17 +165,79 @@ class OverBudget(Undecidable):
     """Judging would take too much memory or time. The message says how to allow more."""
 
 
-class Checker(Protocol):
-    """Judges whether a history has one property."""
+class Checker:
+    """Judges whether a history has one property. A new checker needs `name` and `check`.
 
-    @property
-    def name(self) -> str:
-        """The name for `--checkers`."""
-        ...
+    The other attributes are its traits. They tell sunder when the checker counts, and what it may do with the results.
+    """
+
+    name: ClassVar[str]
+    """The name for `--checkers`."""
+    claim: ClassVar[str] = ""
+    """What holds if it finds no anomaly, such as "no id is generated twice"."""
+    rank: ClassVar[tuple[str, ...]] = ()
+    """Its kinds of anomaly, worst first."""
+    subject: ClassVar[Literal["answers", "replicas", "run"]] = "answers"
+    """What it judges: the answers that clients got, the replicas after the heal, or the nodes and faults of any run."""
+    finds: ClassVar[Literal["crash", "alarm", "loss", "outage", ""]] = ""
+    """What its anomalies mean. Crashes are reported first, then alarms and losses. An outage after a crash is no further bug."""
+
+    # When it counts
+    guarantee: ClassVar[Any] = None
+    """The type of its entry in `Header.guarantees`. The checker then counts only if the database declares this guarantee.
+    With None, it counts in every run whose workload lists it."""
+    levels: ClassVar[tuple[str, ...]] = ()
+    """The consistency levels at which it can judge. If there are several, the guarantee's `consistency` chooses one."""
+    also_reads: ClassVar[tuple[str, ...]] = ()
+    """Other checkers whose guarantees it needs to know."""
+    only_if_guaranteed: ClassVar[bool] = False
+    """Whether it runs only if it counts, for example because it is expensive. Otherwise, it may run as a measurement."""
+    kinds: ClassVar[Mapping[str, str]] = {}
+    """The kinds of obligations that it proves, each with its claim. By default, it proves one, which has its own name."""
+    proves_load: ClassVar[bool] = False
+    """Whether it shows that the database was used, in a workload without clients of sunder."""
+    needs_recovery: ClassVar[bool] = False
+    """Whether its claim holds only if all faults end. A fault that sunder could not heal may then explain an anomaly."""
+
+    # In a run that is judged while it lasts (harness/judging/windows.py)
+    judges_windows: ClassVar[bool] = False
+    """Whether it can judge the operations on a few keys without the rest of the history."""
+    needs_final_reads: ClassVar[bool] = True
+    spans_keys: ClassVar[bool] = False
+    """Whether it also judges the order in which a client uses different keys."""
+    watches: ClassVar[str] = ""
+    """The observation that can break its claim during the run."""
+
+    # For witnesses (checkers/witness/)
+    key_holds: ClassVar[Literal["values", "object", "counter", "other"]] = "other"
+    """What a key holds: values such as siblings or elements of a set, a linearizable object, a counter, or something else."""
+    first_anomaly: ClassVar[Literal["by-prefix", "by-write", ""]] = ""
+    """How to find the anomaly that came first: by judging shorter histories, because no later operation can make them
+    valid, or by the time of the lost write. If this is set, sunder also looks for the node and the fault behind it."""
 
     def check(self, history: History) -> Verdict:
         """Judges a history. May raise `Undecidable`."""
-        ...
+        raise NotImplementedError
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        """Returns the obligations that it must prove for this run, such as one for each node."""
+        return [cls.name]
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        """Whether it should run on this history, although neither the workload nor a guarantee asks for it."""
+        return False
+
+    @classmethod
+    def list_linked_nodes(cls, history: History) -> Iterable[str]:
+        """Returns the nodes that are seen to share data, if only this checker can read the answers that show it."""
+        return ()
+
+    @classmethod
+    def describe(cls, verdict: Verdict) -> str:
+        """Returns a section for the report, or "". Plain text is escaped."""
+        return ""
 
 
 def is_guaranteed(history: History, checker: str) -> bool:
@@ -304,12 +366,12 @@ def conclude(
     """Makes a verdict. It is 'invalid' if there are anomalies, else 'unknown' if `undecided` gives a reason, else
     'valid'.
 
-    `checker` is the checker or its name. A checker may have an attribute `rank`, which lists its kinds of anomaly, worst
-    first. The verdict's evidence combines `counts`, `evidence` and `undecided` with the number of anomalies of each
+    `checker` is the checker or its name.
+    The verdict's evidence combines `counts`, `evidence` and `undecided` with the number of anomalies of each
     kind. By default, the verdict affects the run's verdict only if the header declares the guarantee. `judged`
     overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'.
     """
-    name, rank = (checker, ()) if isinstance(checker, str) else (checker.name, getattr(checker, "rank", ()))
+    name, rank = (checker, ()) if isinstance(checker, str) else (checker.name, checker.rank)
     kinds: Counter[str] | None = None
     if isinstance(anomalies, Findings):
         kinds, anomalies = anomalies.kinds, anomalies.worst()

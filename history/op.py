@@ -168,6 +168,11 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
         """The nodes that clients use."""
         return tuple(node for node in self.nodes if node not in self.supporting)
 
+    @property
+    def has_clients(self) -> bool:
+        """Whether the load comes from clients whose operations sunder chooses, and not from commands of the user."""
+        return "load" in self.obligations or not self.obligations
+
     def __post_init__(self) -> None:
         # A header that was written by hand may name only the world and the database.
         if self.simulated is None:

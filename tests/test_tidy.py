@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import sunder
-from sunder.checkers.registry import CHECKERS, MODULES
+from sunder.checkers.registry import CHECKERS
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import COMMANDS, commands
 from sunder.harness.config.presets import PRESETS
@@ -105,7 +105,7 @@ def test_every_file_is_imported() -> None:
     used = set(re.findall(r"sunder(?:\.\w+)+", text))
     used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
     used |= {f"sunder.harness.databases.{name}" for name in DATABASES}  # likewise
-    used |= {f"sunder.checkers.{module}" for module in MODULES.values()}  # likewise
+    used |= {place.partition(":")[0] for place in CHECKERS.places.values()}  # likewise
     used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
     used |= {
         f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")

@@ -28,6 +28,7 @@ from sunder.checkers.api.variation import MISSING, Leaf, Raised, list_scalars, n
 from sunder.checkers.guarantees import ApiGuarantee, guarantee_of
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -39,6 +40,7 @@ from sunder.checkers.verdict import (
     readable,
 )
 from sunder.history.history import History, Operation
+from sunder.history.op import Header
 
 NAMES_MAX = 6
 
@@ -51,8 +53,21 @@ class Tested(NamedTuple):
     reread: Operation | None
 
 
-class Api:
+class Api(Checker):
     name = "api"
+    claim = "concurrent calls answer as they would one after another"
+    guarantee = bool | ApiGuarantee
+    only_if_guaranteed = True
+    kinds = {
+        "api": claim,
+        "effects": "the answers that are compared show the effects of writes",
+        "pairs": "every operation answers, and every pair of them runs at once",
+        "difference": "the reference answers the same, but {}",
+    }
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [cls.name, "effects", "pairs"]
 
     def check(self, history: History) -> Verdict:
         try:

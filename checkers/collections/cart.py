@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.collections.elements import impossible_elements, lost_element, presence, reads_by_key
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
 
 
@@ -26,8 +26,14 @@ class CartCounts(msgspec.Struct):
     reads: int = 0
 
 
-class Cart:
+class Cart(Checker):
     name = "cart"
+    claim = "items stay in the cart until they are removed, and then stay out"
+    guarantee = bool
+    finds = "loss"
+    judges_windows = True
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = ("lost", "came-back", "duplicate", "phantom", "failed-but-visible")
 
     def check(self, history: History) -> Verdict:

@@ -13,10 +13,11 @@ from itertools import accumulate
 from typing import Any, TypeGuard
 
 from sunder.checkers.consistency import CounterObject, judge_order
-from sunder.checkers.guarantees import CounterGuarantee, guarantee_of
+from sunder.checkers.guarantees import CONSISTENCY_LEVELS, CounterGuarantee, guarantee_of
 from sunder.checkers.verdict import (
     OPERATIONS_MAX,
     Anomaly,
+    Checker,
     Findings,
     Step,
     Verdict,
@@ -113,8 +114,14 @@ def _is_sum(total: int, amounts: list[int], unanswered: UnansweredSums) -> bool 
     return any(rest in unanswered for rest in rests)
 
 
-class Counter:
+class Counter(Checker):
     name = "counter"
+    claim = "every acknowledged increment is counted"
+    guarantee = bool | CounterGuarantee
+    levels = CONSISTENCY_LEVELS
+    judges_windows = True
+    key_holds = "counter"
+    first_anomaly = "by-write"
     rank = ("too-low", "phantom", "too-high", "no-sum", "impossible-answer")
 
     def check(self, history: History) -> Verdict:

@@ -24,7 +24,7 @@ import msgspec
 
 from sunder.checkers.transactions.cycles import cycles
 from sunder.checkers.transactions.dependencies import Dependency, Graph
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, how_often, unwritten
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import History, Operation
 
 
@@ -57,8 +57,13 @@ class Partition(msgspec.Struct, frozen=True):
             shown[record] = by
 
 
-class PartitionedLog:
+class PartitionedLog(Checker):
     name = "partitioned_log"
+    claim = "the log keeps every record, once and in order"
+    guarantee = bool
+    levels = ("linearizable",)
+    only_if_guaranteed = True
+    first_anomaly = "by-write"
     rank = (
         "phantom",
         "failed-but-delivered",

@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import QueueGuarantee, guarantee_of
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, how_often
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, how_often
 from sunder.history.history import NEVER, History, Operation
 
 
@@ -51,7 +51,7 @@ class Proof(NamedTuple):
         )
 
 
-class Queue:
+class Queue(Checker):
     """The option `{"order": "fifo"}` also requires that messages are delivered in order.
 
     The option `{"delivery": "at-least-once"}` allows a message to be delivered twice. The option `{"initial": [8, 9]}` lists
@@ -59,6 +59,11 @@ class Queue:
     """
 
     name = "queue"
+    claim = "every message is delivered exactly once"
+    guarantee = bool | QueueGuarantee
+    levels = ("linearizable",)
+    only_if_guaranteed = True
+    first_anomaly = "by-write"
     rank = ("phantom", "failed-but-delivered", "lost", "duplicate", "reordered", "false-empty")
 
     def check(self, history: History) -> Verdict:

@@ -25,16 +25,32 @@ from sunder.checkers.collections.elements import (
     reads_by_key,
 )
 from sunder.checkers.consistency import not_judged_unless_linearizable
-from sunder.checkers.guarantees import Consistency, SetGuarantee
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
+from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Step,
+    Verdict,
+    anomaly,
+    cap_list,
+    conclude,
+    get_guarantee_options,
+)
 from sunder.history.history import NEVER, History, Operation
 
 if TYPE_CHECKING:
     from sunder.checkers.collections.kernels import Sets
 
 
-class SetFull:
+class SetFull(Checker):
     name = "set_full"
+    claim = "every acknowledged element stays in the set"
+    guarantee = bool | SetGuarantee
+    levels = CONSISTENCY_LEVELS
+    finds = "loss"
+    judges_windows = True
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = (
         "lost",
         "duplicate",

@@ -12,13 +12,18 @@ from operator import itemgetter
 from typing import Any
 
 from sunder.checkers.consistency import not_judged_unless_linearizable
-from sunder.checkers.guarantees import UniqueIdsGuarantee, guarantee_of
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude
+from sunder.checkers.guarantees import CONSISTENCY_LEVELS, UniqueIdsGuarantee, guarantee_of
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import History, Operation
 
 
-class UniqueIds:
+class UniqueIds(Checker):
     name = "unique_ids"
+    claim = "no id is generated twice"
+    guarantee = bool | UniqueIdsGuarantee
+    levels = CONSISTENCY_LEVELS
+    only_if_guaranteed = True
+    first_anomaly = "by-prefix"
 
     def check(self, history: History) -> Verdict:
         first: dict[Any, Operation] = {}

@@ -26,7 +26,7 @@ from sunder.checkers.health.agreement import Measured, measure, measure_rounds, 
 from sunder.checkers.health.faults import evidence, seen_after
 from sunder.checkers.observations import Stage, find_home_replicas, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, ids, is_guaranteed
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
 
@@ -58,8 +58,14 @@ class ConvergenceCounts(KeyCounts):
     hints_delivered: int = 0
 
 
-class Convergence:
+class Convergence(Checker):
     name = "convergence"
+    claim = "all replicas agree once the faults are over"
+    subject = "replicas"
+    guarantee = bool | ConvergenceGuarantee
+    also_reads = ("lost_writes",)
+    needs_recovery = True
+    key_holds = "values"
     rank = ("hint-lost", "undelivered", "diverged", "ring-unsettled", "digests-differ", "slow", "restless")
 
     def check(self, history: History) -> Verdict:

@@ -13,7 +13,16 @@ import msgspec
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
 from sunder.checkers.observations import find_home_replicas, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
-from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, is_guaranteed
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Findings,
+    Step,
+    Verdict,
+    anomaly,
+    conclude,
+    is_guaranteed,
+)
 from sunder.history.history import History, Operation
 
 
@@ -24,8 +33,14 @@ class DurabilityCounts(msgspec.Struct):
     judged: int = 0
 
 
-class Durability:
+class Durability(Checker):
     name = "durability"
+    claim = "each acknowledged write is on as many nodes as its client asked for"
+    subject = "replicas"
+    guarantee = bool | DurabilityGuarantee
+    finds = "loss"
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = ("too-few-copies",)
 
     def check(self, history: History) -> Verdict:

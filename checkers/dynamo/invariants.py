@@ -5,9 +5,11 @@ it checks each invariant at once, and records the broken ones (harness/databases
 repairs the damage of many bugs, so checkers that judge the end of a run cannot see it.
 """
 
+from typing import Any
+
 import msgspec
 
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude
 from sunder.history.history import History, Malformed, Operation
 
 MESSAGES = {
@@ -39,9 +41,18 @@ class Broken(msgspec.Struct, frozen=True):
     stored: dict[str, str] = {}
 
 
-class Invariants:
+class Invariants(Checker):
     name = "invariants"
+    claim = "the invariants inside the store hold at every step"
+    subject = "replicas"
+    guarantee = Any
+    only_if_guaranteed = True
     rank = tuple(MESSAGES)
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        """The simulator records an invariant only if it was broken."""
+        return bool(history.select_observations("invariant"))
 
     def check(self, history: History) -> Verdict:
         looks = history.select_observations("invariant")

@@ -15,7 +15,7 @@ import msgspec
 from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.resurrection import old_value
 from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
-from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, duplicates
+from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
 
 
@@ -31,8 +31,14 @@ class SiblingCounts(msgspec.Struct):
     """The number of violations that are not reported, because the key's vector clock had lost entries."""
 
 
-class Siblings:
+class Siblings(Checker):
     name = "siblings"
+    claim = "a read returns several values only if they were written concurrently"
+    guarantee = bool
+    judges_windows = True
+    needs_final_reads = False
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = ("duplicate", "false-concurrency", "unresolved")
 
     def check(self, history: History) -> Verdict:

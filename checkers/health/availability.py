@@ -17,6 +17,7 @@ from sunder.checkers.health.faults import explain_lateness, family_of, find_stri
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Step,
     Verdict,
     anomaly,
@@ -67,8 +68,14 @@ Shares = dict[str, dict[str, Any]]
 succeeded."""
 
 
-class Availability:
+class Availability(Checker):
     name = "availability"
+    claim = "every key can be read once the faults are over"
+    subject = "run"
+    guarantee = bool | LoadGuarantee
+    kinds = {"availability": claim, "load": "enough operations succeed, during the faults and after them"}
+    finds = "outage"
+    needs_recovery = True
 
     def check(self, history: History) -> Verdict:
         opened = sorted((index, name) for name, index in history.phases.items())

@@ -10,6 +10,7 @@ from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.logs import last_fault, when
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -40,8 +41,12 @@ class Ended(msgspec.Struct):
     """Whether sunder has killed the command, because its time was over."""
 
 
-class Commands:
+class Commands(Checker):
     name = "commands"
+    claim = "every command of the test template exits with 0"
+    guarantee = bool
+    only_if_guaranteed = True
+    proves_load = True
 
     def check(self, history: History) -> Verdict:
         try:

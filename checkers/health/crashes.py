@@ -15,6 +15,7 @@ from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -32,6 +33,7 @@ from sunder.history.cluster_state import (
     UNSEEN,
 )
 from sunder.history.history import History, Operation
+from sunder.history.op import Header
 
 T = TypeVar("T")
 
@@ -70,8 +72,17 @@ class Seen(NamedTuple):
     look: Operation
 
 
-class Crashes:
+class Crashes(Checker):
     name = "crashes"
+    claim = "no node exits unless sunder stops it, and every node comes back"
+    subject = "run"
+    guarantee = bool | CrashGuarantee
+    kinds = {"node": "{} never crashes, and returns after every fault"}
+    finds = "crash"
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [f"node:{node}" for node in header.nodes] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         exits, down = _read_exits(history)

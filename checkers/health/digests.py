@@ -14,6 +14,7 @@ import msgspec
 from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -59,8 +60,12 @@ def find_common_digest(answers: Mapping[str, Sequence[Digest]]) -> Digest | None
     return next((each for each in reversed(first) if each.digest and all(each in o for o in others)), None)
 
 
-class Digests:
+class Digests(Checker):
     name = "digests"
+    claim = "all members report the same digest of their data at the end"
+    subject = "run"
+    guarantee = bool | DigestsGuarantee
+    needs_recovery = True
     rank = ("diverged", "other-position")
 
     def check(self, history: History) -> Verdict:

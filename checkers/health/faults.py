@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, cast
 from sunder.checkers.health import crossings, maintenance
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import (
+    Checker,
     Proof,
     Verdict,
     and_more,
@@ -25,7 +26,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
-from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Op
+from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -74,7 +75,7 @@ QUIET_NS = 2_000_000_000
 """A database may send nothing over a link for this long, although it uses the link."""
 
 
-class Faults:
+class Faults(Checker):
     """Proves the obligations `fault:<family>` and `heal:<family>`.
 
     One fault of each family must have an effect. In a schedule that the user wrote, every fault must have one. No fault
@@ -82,6 +83,18 @@ class Faults:
     """
 
     name = "faults"
+    claim = "every requested fault has an effect, and ends when it is healed"
+    subject = "run"
+    guarantee = Any
+    kinds = {
+        "fault": "faults of the family {} hit the database, and last until they are healed",
+        "heal": "faults of the family {} end when they are healed",
+    }
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        named = (["restore"] if f == BACKUP else [f"fault:{f}", f"heal:{f}"] for f in header.families)
+        return [name for each in named for name in each] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         families: dict[str, dict[str, Any]] = {
@@ -265,9 +278,7 @@ def explain_lateness(history: History, fault: Operation) -> str:
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
-    if (
-        "commands" in history.header.guarantees
-    ):  # that checker knows which faults met a test template's commands
+    if not history.header.has_clients:  # the workload's own checker knows which faults met its load
         return ""
     begun = find_strike(history, fault) or (fault.index, fault.invoke.time)
     later = history.between(begun[0], end)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.api.api import list_shared_nodes
-from sunder.checkers.verdict import Proof, Verdict, conclude, mark_met, mark_unmet
+from sunder.checkers.verdict import Checker, Proof, Verdict, conclude, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
 ONLY_OPEN = "so it is only known that all nodes accepted connections"
@@ -110,8 +110,11 @@ def connections_of(history: History) -> Connections:
     return Connections()
 
 
-class Formation:
+class Formation(Checker):
     name = "formation"
+    claim = "the nodes form one cluster before the first fault"
+    subject = "run"
+    guarantee = bool
 
     def check(self, history: History) -> Verdict:
         proof = _proof(history)

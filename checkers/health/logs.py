@@ -13,6 +13,7 @@ from sunder.checkers.health.faults import description
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Step,
     Undecidable,
@@ -24,6 +25,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import Header
 
 DISK_FAULTS = (
     "fail-fsync",
@@ -97,9 +99,19 @@ class LogCounts(msgspec.Struct):
     """The number of alarms that were not recorded. Only the first fifty of each kind are recorded for each node."""
 
 
-class Logs:
+class Logs(Checker):
     name = "logs"
+    claim = "no node logs a panic, a failed assertion or another alarm"
+    subject = "run"
+    guarantee = bool
+    also_reads = ("crashes",)
+    kinds = {"log": "{} raises no alarm in its log"}
+    finds = "alarm"
     rank = get_args(Alarm)
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [f"log:{node}" for node in header.nodes] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         scan = read_scan(history)

@@ -14,10 +14,11 @@ from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 import msgspec
 
+from sunder.checkers.guarantees import OutageGuarantee
 from sunder.checkers.health.faults import (
     describe_point,
     description,
@@ -25,9 +26,18 @@ from sunder.checkers.health.faults import (
     find_strike,
     name_of,
 )
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, cap_list, conclude, get_guarantee_options
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Step,
+    Verdict,
+    anomaly,
+    cap_list,
+    conclude,
+    get_guarantee_options,
+)
 from sunder.history.history import History, Operation
-from sunder.history.op import is_auditor
+from sunder.history.op import Header, is_auditor
 
 OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
@@ -107,8 +117,21 @@ class Outage(msgspec.Struct, frozen=True):
         return max(0, min(self.end_ns, other.end_ns) - max(self.begin_ns, other.begin_ns))
 
 
-class Outages:
+class Outages(Checker):
     name = "outages"
+    claim = "clients are served again soon after each fault"
+    subject = "run"
+    guarantee = Literal[False] | OutageGuarantee
+    finds = "outage"
+    needs_recovery = True
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [cls.name] if header.families else []  # only the time after a fault is limited
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        return bool(history.header.families) and history.header.has_clients
 
     def check(self, history: History) -> Verdict:
         allowed: float | None = get_guarantee_options(history, self.name).get("seconds_max")

@@ -7,7 +7,7 @@ node how many were intact, and which were not.
 import msgspec
 
 from sunder.checkers.health.formation import serving
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
 
@@ -27,8 +27,11 @@ class ReadBack(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.asked - self.intact - len(self.lost) - len(self.changed)
 
 
-class Preload:
+class Preload(Checker):
     name = "preload"
+    claim = "the data that was there before the test survives it"
+    subject = "run"
+    guarantee = bool
     rank = ("lost", "changed")
 
     def check(self, history: History) -> Verdict:

@@ -13,6 +13,7 @@ from sunder.checkers.health.faults import HEAL_OF, description, evidence, family
 from sunder.checkers.health.restore import Restored, restores
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -23,6 +24,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
 )
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import Header
 
 AFTERMATH_NS = 10_000_000_000
 """For this long after a fault has ended, nodes may still answer with errors."""
@@ -41,12 +43,28 @@ class Calls(msgspec.Struct, omit_defaults=True):
     """The time and the text of exceptions with which the method's own code stumbled over a node's answer."""
 
 
-class Properties:
+class Properties(Checker):
     """A property under `always` must hold in every answer, and must be evaluated until the end of the run. A property
     under `sometimes` is only measured."""
 
     name = "properties"
+    claim = "the properties that you have defined hold at every moment"
+    subject = "run"
+    guarantee = PropertiesGuarantee
+    kinds = {"property": "the property {} holds whenever it is evaluated"}
+    watches = "property"
     rank = ("violated", "contradiction", "went-back")
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        declared: Any = header.guarantees.get(cls.name)
+        kinds = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
+        named = (
+            cast("dict[str, Any]", each)
+            for each in map(kinds.get, ("always", "grows"))
+            if isinstance(each, dict)
+        )
+        return [f"property:{name}" for each in named for name in each] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         guaranteed = guarantee_of(history, self.name, PropertiesGuarantee)

@@ -11,12 +11,22 @@ all the way, and at the end at least half as fast as at the beginning.
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, pairwise
-from typing import Annotated, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
-from sunder.checkers.verdict import Anomaly, Proof, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Proof,
+    Verdict,
+    anomaly,
+    conclude,
+    ids,
+    mark_met,
+    mark_unmet,
+)
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
 from sunder.history.op import Header
@@ -102,9 +112,28 @@ class Growth(msgspec.Struct, frozen=True):
         return f"{resource.title} of {self.node} by {rate} an hour (from {first} to {last})"
 
 
-class Resources:
+class Resources(Checker):
     name = "resources"
+    claim = "no node exceeds the limits for memory, disk space, open files and latency"
+    subject = "run"
+    guarantee = Literal[False] | ResourceGuarantee
+    only_if_guaranteed = True
+    kinds = {"limit": "no node exceeds the limit for {}"}
+    watches = "resources"
     rank = (*RESOURCES,)
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        try:
+            limits = msgspec.convert(header.guarantees.get(cls.name), ResourceGuarantee).by_resource()
+        except msgspec.ValidationError:  # `check` says what is wrong
+            limits = {}
+        return [f"limit:{name}" for name in limits] or [cls.name]
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        """Whether the nodes were sampled for so long that growth can be told from warm-up."""
+        return bool(history.select_observations(OBSERVATION)) and history.last_ns >= GROWTH_NS_MIN
 
     def check(self, history: History) -> Verdict:
         limits = guarantee_of(history, self.name, ResourceGuarantee).by_resource()

@@ -25,6 +25,7 @@ from sunder.checkers.health.faults import (
 from sunder.checkers.health.maintenance import MISTAKES
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Proof,
     Undecidable,
     Verdict,
@@ -62,10 +63,13 @@ class Restored(NamedTuple):
     end_ns: int
 
 
-class Restore:
+class Restore(Checker):
     """A restore is proved if it has undone a write that came after the backup. It must not fail again and again."""
 
     name = "restore"
+    claim = "a restore brings back the data of the backup"
+    subject = "run"
+    guarantee = Any
     rank = ("lost", "restore-failed")
 
     def check(self, history: History) -> Verdict:

@@ -17,6 +17,7 @@ from sunder.checkers.transactions import transaction
 from sunder.checkers.transactions.isolation import Transactions
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Undecidable,
     Valid,
     Verdict,
@@ -30,8 +31,15 @@ Steps = list[list[Any]]
 """The steps of a transaction, such as `["r", key, value]`."""
 
 
-class Causal:
+class Causal(Checker):
     name = "causal"
+    claim = "every client sees causes before their effects"
+    guarantee = bool
+    only_if_guaranteed = True
+    judges_windows = True
+    needs_final_reads = False
+    spans_keys = True
+    first_anomaly = "by-prefix"
 
     def check(self, history: History) -> Verdict:
         found, undecided, evidence = judge_as_transactions(history, "causal")

@@ -25,7 +25,15 @@ from sunder.checkers.registers.model import (
     stale_read,
 )
 from sunder.checkers.search import Result, search, shrink
-from sunder.checkers.verdict import Anomaly, OverBudget, Undecidable, Verdict, conclude, explain_untested
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    OverBudget,
+    Undecidable,
+    Verdict,
+    conclude,
+    explain_untested,
+)
 from sunder.history.history import History, Operation
 
 if TYPE_CHECKING:
@@ -35,8 +43,16 @@ QUICK_STATES_MAX = 20_000
 """The number of states to visit for a register in a small history, before compiled kernels are tried."""
 
 
-class Linearizability:
+class Linearizability(Checker):
     name = "linearizability"
+    claim = "each read returns the latest value, as if there were only one copy"
+    guarantee = bool | RegisterGuarantee
+    levels = ("linearizable",)
+    only_if_guaranteed = True
+    judges_windows = True
+    needs_final_reads = False
+    key_holds = "object"
+    first_anomaly = "by-prefix"
     rank = ("siblings", "phantom", "failed-but-visible", "stale-read", "impossible-result", "wrong-version")
 
     def check(self, history: History) -> Verdict:

@@ -12,7 +12,7 @@ from itertools import accumulate
 from typing import Any
 
 from sunder.checkers.guarantees import LockGuarantee, guarantee_of
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import UNCHANGED, Process
 
@@ -20,10 +20,15 @@ REFUSALS_MIN = 10
 """A free lock that is refused this often, and never granted again, was not released. A few refusals prove nothing."""
 
 
-class Lock:
+class Lock(Checker):
     """With the option `{"lease": true}`, a client may lose a lock before releasing it, so only the fencing tokens are judged."""
 
     name = "lock"
+    claim = "at most one client holds a lock"
+    guarantee = bool | LockGuarantee
+    levels = ("linearizable",)
+    only_if_guaranteed = True
+    first_anomaly = "by-prefix"
     rank = ("two-holders", "not-held", "stale-token")
 
     def check(self, history: History) -> Verdict:

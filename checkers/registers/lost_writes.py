@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.guarantees import Losses
 from sunder.checkers.observations import STAGES, Stage, find_home_replicas, silent_hint_holders, stage
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import (
@@ -31,6 +32,7 @@ from sunder.checkers.registers.overwrites import get_found_value as value_found
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
 from sunder.checkers.verdict import (
     Anomaly,
+    Checker,
     Findings,
     Step,
     Verdict,
@@ -60,8 +62,15 @@ class RegisterLossCounts(LossCounts):
     """The number of keys with an acknowledged write and a final read. Only the last writes of a key can be missed."""
 
 
-class LostWrites:
+class LostWrites(Checker):
     name = "lost_writes"
+    claim = "every acknowledged write is still there, or was replaced by a later one"
+    guarantee = bool | Losses
+    also_reads = ("convergence", "linearizability")
+    finds = "loss"
+    judges_windows = True
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = (
         "phantom",
         "failed-but-visible",

@@ -14,7 +14,7 @@ import msgspec
 from sunder.checkers.observations import Stage, find_home_replicas, keys_with_hints, stage
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Step, Verdict, anomaly, conclude, get_guarantee_options
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
 
 
@@ -27,8 +27,14 @@ class ResurrectionCounts(msgspec.Struct):
     truncated_anomalies: int = 0
 
 
-class Resurrection:
+class Resurrection(Checker):
     name = "resurrection"
+    claim = "deleted and replaced values never come back"
+    guarantee = bool
+    also_reads = ("lost_writes", "convergence")
+    judges_windows = True
+    key_holds = "values"
+    first_anomaly = "by-write"
     rank = ("resurrected",)
 
     def check(self, history: History) -> Verdict:

@@ -7,6 +7,8 @@ strong session serializability, if each operation is a transaction (checkers/reg
 Source: Lamport, "How to make a multiprocessor computer that correctly executes multiprocess programs", 1979.
 """
 
+from typing import Literal
+
 import msgspec
 
 from sunder.checkers.consistency import judge_order
@@ -15,12 +17,20 @@ from sunder.checkers.registers.causal import judge_as_transactions
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registers.model import KINDS, register
 from sunder.checkers.registers.overwrites import sessions_of
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict, conclude
 from sunder.history.history import History, Operation
 
 
-class Sequential:
+class Sequential(Checker):
     name = "sequential"
+    claim = "all clients see the same order of all operations"
+    guarantee = bool | Literal["ordered-sequential"]
+    also_reads = ("linearizability",)
+    only_if_guaranteed = True
+    judges_windows = True
+    needs_final_reads = False
+    spans_keys = True
+    first_anomaly = "by-prefix"
 
     def check(self, history: History) -> Verdict:
         # A linearizable history is sequentially consistent, and real time makes its order much easier to find.

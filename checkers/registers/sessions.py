@@ -21,7 +21,17 @@ from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.registers.version_graph import Graph, version_graphs
-from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, conclude, ids, is_guaranteed
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Findings,
+    Step,
+    Verdict,
+    anomaly,
+    conclude,
+    ids,
+    is_guaranteed,
+)
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Process
 
@@ -81,8 +91,16 @@ Answer = tuple[Collection[Any], int, Operation]
 """The ids that an operation wrote or returned, the number of home replicas that certainly hold them, and the operation."""
 
 
-class Sessions:
+class Sessions(Checker):
     name = "sessions"
+    claim = "a read is never older than data that was written or read before it"
+    guarantee = bool | SessionGuarantee
+    also_reads = ("lost_writes", "linearizability")
+    judges_windows = True
+    needs_final_reads = False
+    spans_keys = True
+    key_holds = "values"
+    first_anomaly = "by-prefix"
     rank = ("read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads", "stale-read")
 
     def check(self, history: History) -> Verdict:

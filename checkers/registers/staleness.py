@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.registers.sessions import Frontier
 from sunder.checkers.registers.version_graph import Graph, version_graphs
-from sunder.checkers.verdict import Verdict, conclude
+from sunder.checkers.verdict import Checker, Verdict, conclude
 from sunder.history.history import NEVER, History, Operation
 
 VERSIONS_MAX = 1_000
@@ -37,8 +37,13 @@ class MeasuredRead(NamedTuple):
     behind_ns: int
 
 
-class Staleness:
+class Staleness(Checker):
     name = "staleness"
+    claim = "clients read recent data"
+    guarantee = Any
+    judges_windows = True
+    needs_final_reads = False
+    first_anomaly = "by-write"
 
     def check(self, history: History) -> Verdict:
         """Never returns the verdict `invalid`, because stores do not guarantee a limit for staleness."""

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.registers.model import get_written_value
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude, how_often, unwritten
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import NEVER, History, Malformed, Operation
 
 Place = tuple[int, Any]
@@ -73,8 +73,13 @@ class WatchAnswer:
         return watched in (None, key) if prefix is None else str(key).startswith(str(prefix))
 
 
-class Watch:
+class Watch(Checker):
     name = "watch"
+    claim = "a watch delivers every change, once and in order"
+    guarantee = bool
+    levels = ("linearizable",)
+    only_if_guaranteed = True
+    first_anomaly = "by-prefix"
     rank = (
         "phantom",
         "failed-but-visible",

@@ -5,10 +5,10 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.consistency import Judgement, bank, judge_order
-from sunder.checkers.guarantees import BankGuarantee, guarantee_of
+from sunder.checkers.guarantees import CONSISTENCY_LEVELS, BankGuarantee, guarantee_of
 from sunder.checkers.isolation_levels import STRICTEST
 from sunder.checkers.isolation_levels import read_guarantee as guaranteed_level
-from sunder.checkers.verdict import Verdict, anomaly, conclude, explain_untested, garbled_answers
+from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, explain_untested, garbled_answers
 from sunder.history.history import History, Operation
 from sunder.history.shape import Balances
 
@@ -19,7 +19,7 @@ ROUNDING = 1e-12
 UNCLEAR = Judgement(not_judged="whether the transfers explain the balances")
 
 
-class Bank:
+class Bank(Checker):
     """The option `total` sets the expected total of all accounts.
 
     The default is the total of the first read that shows all balances. The option `{"negative": true}` allows negative
@@ -27,6 +27,12 @@ class Bank:
     """
 
     name = "bank"
+    claim = "transfers never change the total of all accounts"
+    guarantee = bool | BankGuarantee
+    levels = CONSISTENCY_LEVELS
+    also_reads = ("transactions",)
+    only_if_guaranteed = True
+    first_anomaly = "by-prefix"
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, BankGuarantee)

@@ -3,23 +3,32 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import partial
+from typing import Literal
 
 import msgspec
 
 from sunder.checkers import isolation_levels as levels
+from sunder.checkers.isolation_levels import LEVELS
+from sunder.checkers.isolation_levels import Guarantee as Isolation
 from sunder.checkers.transactions import cycles, dependencies, durability, explanation, registers
 from sunder.checkers.transactions.selection import Selection, select, select_all
-from sunder.checkers.verdict import Valid, Verdict, conclude
+from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
 from sunder.history.history import History
 
 
-class Transactions:
+class Transactions(Checker):
     """Checks whether transactions keep the guaranteed isolation level.
 
     In a history's header, the guarantee is the name of a level (see `checkers/isolation_levels.py`), or true for the strictest level.
     """
 
     name = "transactions"
+    claim = "concurrent transactions do not disturb each other"
+    guarantee = bool | Literal[*LEVELS] | Isolation
+    only_if_guaranteed = True
+    judges_windows = True
+    spans_keys = True
+    first_anomaly = "by-prefix"
 
     def check(self, history: History) -> Verdict:
         return self._judge_history(history, levels.read_guarantee(history))

@@ -6,14 +6,18 @@ succeed. See Jepsen's adya workload.
 
 from itertools import combinations
 
-from sunder.checkers.verdict import Anomaly, Verdict, anomaly, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import History
 
 
-class WriteSkew:
+class WriteSkew(Checker):
     """Inserts with the same key form a pair. Only one insert of each pair may succeed."""
 
     name = "write_skew"
+    claim = "only one of two conflicting transactions succeeds"
+    guarantee = bool
+    only_if_guaranteed = True
+    first_anomaly = "by-write"
 
     def check(self, history: History) -> Verdict:
         pairs = history.by_key("insert")

@@ -18,26 +18,11 @@ from msgspec.structs import replace
 from sunder.checkers.health.faults import describe_point, description, name_of
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
-from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Valid, Verdict, reason_of
+from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Checker, Valid, Verdict, reason_of
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE
 
 Judge = Callable[[History], Verdict]
-
-JUDGE_BEGINNINGS = frozenset(
-    [
-        "linearizability",
-        "sequential",
-        "causal",
-        "sessions",
-        "transactions",
-        "watch",
-        "bank",
-        "lock",
-        "unique_ids",
-    ]
-)
-"""The checkers for which no later operation can make an invalid history valid."""
 
 DESTROYING = frozenset(
     ["kill", "stop", "power", "wipe", "rollback", "rot", "fsync", "disk-full", "membership", "point"]
@@ -53,11 +38,11 @@ def applies(history: History) -> bool:
     return bool(history.phases) and not header.has_quorums and not header.simulated and not history.large
 
 
-def with_first_anomaly(history: History, verdict: Verdict, judge: Judge) -> Verdict:
+def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker: type[Checker]) -> Verdict:
     """Puts the anomaly first that became visible first."""
     if len(verdict.anomalies) < 2:
         return verdict
-    if verdict.checker not in JUDGE_BEGINNINGS:
+    if checker.first_anomaly == "by-write":
         # The final reads show these losses, so only the time of the write says which one came first.
         heal = history.phases.get("heal", NEVER)
 

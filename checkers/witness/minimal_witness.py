@@ -13,7 +13,7 @@ import msgspec
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
 from sunder.checkers.witness.explanation import EDGE_MEANING
-from sunder.checkers.witness.subhistory import VALUES, Cut, Source, TooLargeToCut
+from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut
 from sunder.history.history import NEVER, History, Operation, TooLarge
 from sunder.history.op import NEMESIS, PROBE
 
@@ -71,7 +71,7 @@ class Examination:
                     "the search for unnecessary operations reached its limit at an earlier anomaly",
                 )
             )
-            return msgspec.structs.replace(examined, edges=edges(self._source, self._checker.name, examined))
+            return msgspec.structs.replace(examined, edges=edges(self._source, self._checker, examined))
         except TooLargeToCut as problem:
             return _unproven(anomaly, str(problem))
         except (MemoryError, OverBudget, TooLarge):
@@ -84,7 +84,7 @@ class Examination:
 
     def cut(self, anomaly: Anomaly) -> Cut:
         """Prepares small histories that contain only operations of this anomaly's witness."""
-        return Cut(self._source, self._checker.name, anomaly)
+        return Cut(self._source, self._checker, anomaly)
 
     def _least(self, anomaly: Anomaly, cut: Cut) -> Anomaly:
         kept = [i for i in anomaly.witness if i not in anomaly.context]
@@ -119,16 +119,14 @@ class Examination:
         return type(self._checker)().check(history)
 
 
-def edges(source: Source, checker: str, anomaly: Anomaly) -> tuple[Edge, ...]:
+def edges(source: Source, checker: Checker, anomaly: Anomaly) -> tuple[Edge, ...]:
     """Returns the relations between the operations of a witness.
 
     For a cycle of transactions, these are the dependencies that the checker found.
     """
     if anomaly.edges:
         return anomaly.edges
-    return tuple(
-        relations(source, source.history.at(anomaly.witness), missed=VALUES.get(checker) == "values")
-    )
+    return tuple(relations(source, source.history.at(anomaly.witness), missed=checker.key_holds == "values"))
 
 
 def reports_anomaly(verdict: Verdict, anomaly: Anomaly) -> bool:

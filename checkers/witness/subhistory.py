@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.version_graph import Graph
-from sunder.checkers.verdict import Anomaly, get_guarantee_options
+from sunder.checkers.verdict import Anomaly, Checker, get_guarantee_options
 from sunder.history.compiled import NoColumns
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE, Op
@@ -26,23 +26,6 @@ could justify the results in the witness. If more are needed, no sub-history is 
 
 KEY_MAX = 20_000
 """The maximum number of operations on a key in a large history. Keys with more operations are not examined."""
-
-Values = Literal["values", "object", "counter", "other"]
-"""What a key holds: values such as siblings or elements of a set, an object that must be linearizable, a counter, or
-something else."""
-
-VALUES: dict[str, Values] = {
-    "lost_writes": "values",
-    "siblings": "values",
-    "resurrection": "values",
-    "convergence": "values",
-    "durability": "values",
-    "sessions": "values",
-    "linearizability": "object",
-    "set_full": "values",
-    "cart": "values",
-    "counter": "counter",
-}
 
 PRESENCE = frozenset(
     {
@@ -138,12 +121,12 @@ def _key(key: Any, operations: Sequence[Operation]) -> Key:
 class Cut:
     """Makes the sub-histories of one anomaly, each with some of the operations of its witness."""
 
-    def __init__(self, source: Source, checker: str, anomaly: Anomaly) -> None:
+    def __init__(self, source: Source, checker: Checker, anomaly: Anomaly) -> None:
         self._source = source
-        self._values = VALUES.get(checker, "other")
+        self._values = checker.key_holds
         self._kind = anomaly.kind
         self._presence = anomaly.kind in PRESENCE
-        self._behind = checker == "sessions"
+        self._behind = checker.name == "sessions"
         self.operations = source.history.at(anomaly.witness)
         self._all = {op.index for op in self.operations}
         self._needed = self._all.difference(anomaly.context)
@@ -160,7 +143,7 @@ class Cut:
             # These deletes only have to explain missing values, so treat them as unanswered. With last-write-wins, keep
             # their answers, because the checker must know when each delete ended.
             guaranteed = str(source.history.header.guarantees.get("lost_writes") or "")
-            lww = checker == "lost_writes" and guaranteed.startswith("lww")
+            lww = checker.name == "lost_writes" and guaranteed.startswith("lww")
             self._deletes = self._excuses() if lww else [*map(_drop_answer, self._excuses())]
 
     def _excuses(self) -> list[Operation]:

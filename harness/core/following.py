@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from sunder.checkers.obligations import checker_of, waiver_of
-from sunder.checkers.registry import OF_EVERY_SYSTEM
+from sunder.checkers.registry import find_checker
 from sunder.harness.core import guarantees
 from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.judging.verdicts import prepare_header
@@ -78,15 +78,19 @@ def find_problems(test: Test) -> Iterator[str]:
 def describe_judging(test: Test) -> str:
     """Says how a long run is judged, and what this leaves out. Returns "" for an ordinary run."""
     if is_followed(test):
-        from sunder.harness.judging.windows import ACROSS_KEYS, ON_LAST_WINDOWS
-
-        names = _list_checkers(test)
-        during = [name for name in names if name not in (*OF_EVERY_SYSTEM, *ON_LAST_WINDOWS)]
+        checkers = [*map(find_checker, _list_checkers(test))]
+        during = [each.name for each in checkers if each.judges_windows]
         said = [
             f"Most keys retire after a few seconds, and are judged during the run by {', '.join(during) or 'no checker'}."
         ]
-        said += [f"The checker {name} sees no order across windows." for name in names if name in ACROSS_KEYS]
-        said += [f"The checker {name} sees only the last keys." for name in names if name in ON_LAST_WINDOWS]
+        said += [
+            f"The checker {each.name} sees no order across windows." for each in checkers if each.spans_keys
+        ]
+        said += [
+            f"The checker {each.name} sees only the last keys."
+            for each in checkers
+            if each.subject == "replicas"
+        ]
         return " ".join([*said, "Crashes, logs, faults and outages are judged at the end."])
     if test.schedule is None and _count_operations(test) > OPERATIONS_MIN:
         return (

@@ -10,8 +10,6 @@ import msgspec
 
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
-    GUARANTEE_TYPES,
-    HAVE_CONSISTENCY,
     SESSION_KINDS,
     ApiGuarantee,
     CrashGuarantee,
@@ -21,6 +19,7 @@ from sunder.checkers.health.faults import CRASH_AT_POINT
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
+from sunder.checkers.registry import CHECKERS
 from sunder.harness.common.errors import duration_seconds
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method, takes
@@ -257,7 +256,7 @@ def _build_guarantee(database: Database, workload: Workload, checker: str) -> An
     usual = "ordered-sequential" if checker in ("counter", "bank") else True
     given = database.levels().get(workload.name, usual)
     named: dict[str, Any] = {"linearizable": True, "fifo": {"order": "fifo"}}
-    if checker in HAVE_CONSISTENCY:
+    if CHECKERS[checker].levels[1:]:
         named |= {level: {"consistency": level} for level in CONSISTENCY_LEVELS}
     parameters = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
@@ -276,7 +275,7 @@ def _build_guarantee(database: Database, workload: Workload, checker: str) -> An
             {"reads": "final"} | own if (checker, own["consistency"]) == ("counter", "eventual") else own
         )
     try:
-        return msgspec.to_builtins(msgspec.convert(parameters, GUARANTEE_TYPES[checker]))
+        return msgspec.to_builtins(msgspec.convert(parameters, CHECKERS[checker].guarantee or Any))
     except msgspec.ValidationError:
         raise ValueError(
             f"{given!r} is unknown; use {', '.join(levels)}, or the parameters of the checker {checker} (see `sunder docs checkers`)"

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from sunder.checkers.health.resources import RESOURCES
-from sunder.checkers.registry import OF_EVERY_SYSTEM
+from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core import following, guarantees
 from sunder.harness.core.client import Node, has_leader, takes
@@ -88,7 +88,7 @@ def _of_class(test: Test) -> Iterator[str]:
     except ValueError as problem:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
         return
-    judges_data = any(declared[checker] for checker in declared if checker not in OF_EVERY_SYSTEM)
+    judges_data = any(declared[checker] for checker in declared if find_checker(checker).subject != "run")
     if not (judges_data or test.checkers):
         yield (
             f"{name} guarantees nothing about the data of {test.workload.name}: choose another workload, name a "

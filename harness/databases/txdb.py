@@ -8,8 +8,8 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from sunder.checkers.guarantees import also_read
 from sunder.checkers.models import MODELS
+from sunder.checkers.registry import also_read
 from sunder.harness.common.options import Help, Option, options_of, struct_of
 from sunder.harness.core.api.arguments import earlier
 from sunder.harness.core.api.operations import operation

@@ -3,15 +3,11 @@
 from collections.abc import KeysView, Sequence
 from itertools import chain
 
-from sunder.checkers.obligations import LOSSES
-from sunder.checkers.registry import GUARANTEES
+from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import LOST, Anomaly, Verdict
 from sunder.history.op import BUILT_IN, Header
 
 ALARMS = "logs"
-
-AFTER_CRASH = ("availability", "outages")
-"""If a node has crashed, the failures of these checkers are its consequences, and no bugs of their own."""
 
 
 def fingerprint(system: str, checker: str, kind: str) -> str:
@@ -30,8 +26,8 @@ def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
     ['cart/lost/redis', 'durability/too-few-copies', 'siblings/unresolved', 'sessions/stale-read']
     """
     checker, kind = f"{fingerprint}/".split("/")[:2]
-    place = [*GUARANTEES].index(checker) if checker in GUARANTEES else len(GUARANTEES)
-    return kind not in LOST, checker not in LOSSES, checker not in (ALARMS, "crashes"), place
+    finds, place = find_checker(checker).finds, [*CHECKERS, checker].index(checker)
+    return kind not in LOST, finds != "loss", finds not in ("alarm", "crash"), place
 
 
 def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:
@@ -45,8 +41,8 @@ def signatures(verdicts: Sequence[Verdict]) -> KeysView[tuple[str, str]]:
     If a replay gives one of these pairs again, it has reproduced the failure.
     """
     failed = [v for v in verdicts if v.fails]
-    if any(v.checker == "crashes" for v in failed):
-        failed = [v for v in failed if v.checker not in AFTER_CRASH]
+    if any(find_checker(v.checker).finds == "crash" for v in failed):
+        failed = [v for v in failed if find_checker(v.checker).finds != "outage"]
     found = ([signature(v.checker, a) for a in v.anomalies] or [(v.checker, "invalid")] for v in failed)
     return dict.fromkeys(chain(*found)).keys()
 

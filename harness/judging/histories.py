@@ -13,10 +13,10 @@ from msgspec import UNSET
 
 from sunder.checkers import isolation_levels as levels
 from sunder.checkers import models
-from sunder.checkers.guarantees import CONSISTENCY_LEVELS, HAVE_CONSISTENCY
+from sunder.checkers.guarantees import CONSISTENCY_LEVELS
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
-from sunder.checkers.registry import Around
+from sunder.checkers.registry import Around, find_checker
 from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.judging import run_files, verdicts
@@ -262,15 +262,11 @@ def _at_level(found: Reading, level: str) -> Reading:
     return msgspec.structs.replace(found, history=history)
 
 
-ALWAYS_STRICT = frozenset({Linearizability.name, "queue", "lock", "watch", "partitioned_log"})
-"""Checkers that always judge at the strictest level."""
-
-
 def _at_consistency(found: Reading, level: str) -> Reading:
     """Returns a history whose sets, counters and other objects will be judged at this consistency level."""
     guarantees = found.history.header.guarantees
-    judged = [name for name in HAVE_CONSISTENCY if guarantees.get(name)]
-    if level == "linearizable" and not judged and guarantees.keys() & ALWAYS_STRICT:
+    judged = [name for name in guarantees if guarantees[name] and find_checker(name).levels[1:]]
+    if not judged and any(find_checker(name).levels == (level,) for name in guarantees):
         return found
     if not judged or level not in CONSISTENCY_LEVELS:
         raise UsageError(

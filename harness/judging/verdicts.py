@@ -12,9 +12,9 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers import registry
-from sunder.checkers.guarantees import also_read, usual_guarantee
-from sunder.checkers.obligations import HARNESS, KINDS, Decision, checker_of, decide, obligations, proved_by
-from sunder.checkers.verdict import Valid, Verdict
+from sunder.checkers.obligations import HARNESS, Decision, checker_of, decide, obligations
+from sunder.checkers.registry import CHECKERS, find_checker
+from sunder.checkers.verdict import Checker, Valid, Verdict
 from sunder.harness.common.errors import refuse_unknown
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
@@ -104,10 +104,13 @@ def with_checkers(header: Header, chosen: Sequence[str]) -> Header:
     if not chosen:
         return header
     undeclared = [name for name in chosen if not header.guarantees.get(name)]
-    more = {name: usual for name in undeclared if (usual := usual_guarantee(name))}
-    named = [each for name in chosen for each in proved_by(name, header)]
+    # Some guarantees need parameters that only the user knows, such as a limit.
+    more = {name: True for name in undeclared if not registry.explain_malformed(name, True)}
+    named = [each for name in chosen for each in CHECKERS[name].list_obligations(header)]
     left_out = [
-        name for name in header.obligations if checker_of(name) not in (*chosen, *registry.OF_EVERY_SYSTEM)
+        name
+        for name in header.obligations
+        if (own := checker_of(name)) not in chosen and find_checker(own).subject != "run"
     ]
     kept = {name: why for name, why in header.waived.items() if name not in (*chosen, *named)}
     return msgspec.structs.replace(
@@ -128,14 +131,13 @@ def with_waivers(header: Header, names: Sequence[str]) -> Header:
 def must_exist(checkers: Iterable[str]) -> None:
     """Raises UsageError if one of the names is not a checker."""
     for name in checkers:
-        if name not in registry.CHECKERS:
-            raise refuse_unknown("checker", name, registry.CHECKERS)
+        if name not in CHECKERS:
+            raise refuse_unknown("checker", name, CHECKERS)
 
 
 def must_be_obligations(names: Iterable[str]) -> None:
     """Raises UsageError for a name that no obligation can have. Other runs of a campaign may have the others."""
-    with_kinds = {checker for checker, _ in KINDS.values() if checker not in ("availability", "api")}
-    known = [*KINDS, *(name for name in registry.CHECKERS if name not in with_kinds)]
+    known = [kind for name, checker in CHECKERS.items() for kind in checker.kinds or (name,)]
     for name in names:
         if name.partition(":")[0] not in known:
             raise refuse_unknown("obligation", name, known)
@@ -148,23 +150,29 @@ def _select_suitable_checkers(header: Header) -> list[str]:
 
     workload = WORKLOADS.get(header.workload)
     if workload is None:
-        usual = (name for name in registry.GUARANTEES if name != "resources")  # it needs samples or limits
-        listed = [*usual, *(name for name in registry.CHECKERS if name in header.guarantees)]
-    else:
-        # Other databases declare guarantees only for this workload, so all of them count.
-        judgeable = (
-            set[str]() if header.has_quorums else registry.GUARANTEES.keys() - also_read(workload.checkers)
-        )
-        guaranteed = [name for name in header.guarantees if name in judgeable]
-        listed = [*workload.checkers, *guaranteed]
-    return [
-        name
-        for name in dict.fromkeys(listed)
-        if name in header.guarantees
-        or name not in registry.GUARANTEES
-        or isinstance(workload, PassThrough)
-        or (name not in registry.WHERE_GUARANTEED if header.has_quorums else name in registry.OF_EVERY_SYSTEM)
-    ]
+        listed = [
+            name for name, each in CHECKERS.items() if each.guarantee is not None or name in header.guarantees
+        ]
+    elif header.has_quorums:
+        listed = [*workload.checkers]
+    else:  # other databases declare guarantees only for this workload, so all of them count
+        declared = (name for name in header.guarantees if find_checker(name).guarantee is not None)
+        listed = [
+            *workload.checkers,
+            *(name for name in declared if name not in registry.also_read(workload.checkers)),
+        ]
+
+    def suits(checker: type[Checker]) -> bool:
+        if (
+            checker.name in header.guarantees
+            or checker.guarantee is None
+            or isinstance(workload, PassThrough)
+        ):
+            return True
+        # The measurements of data assume the rules of the built-in store, such as that a put may add a sibling.
+        return not checker.only_if_guaranteed and (header.has_quorums or checker.subject == "run")
+
+    return [name for name in dict.fromkeys(listed) if suits(find_checker(name))]
 
 
 def select_needed_checkers(history: History) -> list[str]:
@@ -173,21 +181,9 @@ def select_needed_checkers(history: History) -> list[str]:
     proving = [checker_of(name) for name in header.obligations if header.waived.get(name) != NOT_CHOSEN]
     measuring = [*header.checkers] or [
         *_select_suitable_checkers(header),
-        *["outages"] * bool(header.families and "commands" not in header.guarantees),
-        *["resources"] * _shows_growth(history),
+        *(name for name, checker in CHECKERS.items() if checker.notices(history)),
     ]
-    # The simulator records an invariant of the store only if it was broken.
-    broken = ["invariants"] if not header.checkers and history.select_observations("invariant") else []
-    return [name for name in dict.fromkeys([*measuring, *proving, *broken]) if name in registry.CHECKERS]
-
-
-def _shows_growth(history: History) -> bool:
-    """Whether the nodes were sampled for so long that growth can be told from warm-up."""
-    if not history.select_observations("resources"):
-        return False
-    from sunder.checkers.health.resources import GROWTH_NS_MIN
-
-    return history.last_ns >= GROWTH_NS_MIN
+    return [name for name in dict.fromkeys([*measuring, *proving]) if name in CHECKERS]
 
 
 def _failures_in(history: History) -> Iterator[Failure]:

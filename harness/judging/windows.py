@@ -30,6 +30,7 @@ from xxhash import xxh3_64_intdigest
 
 from sunder.checkers import registry
 from sunder.checkers.obligations import Decision, checker_of, decide
+from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.outline import Outline
@@ -41,21 +42,8 @@ from sunder.history.stored import without_gc
 from sunder.history.stream import JournalStream
 from sunder.workloads.keys import generation_of, list_keys
 
-WITHOUT_FINAL_READS = frozenset(
-    {"linearizability", "sequential", "causal", "sessions", "staleness", "siblings"}
-)
-WITH_FINAL_READS = frozenset({"lost_writes", "resurrection", "set_full", "cart", "counter", "transactions"})
-"""The checkers that can judge windows."""
-
-ACROSS_KEYS = frozenset({"sequential", "causal", "sessions", "transactions"})
-"""Those that also judge the order in which a client uses different keys."""
-
-ON_LAST_WINDOWS = frozenset({"convergence", "durability", "invariants"})
 LAST_WINDOWS = 3
-"""These checkers examine the nodes after the heal, so they get only the last windows."""
-
-WATCHED = {"property": "properties", "resources": "resources"}
-"""The observations that can break a guarantee during the run, each with its checker."""
+"""The checkers of replicas examine the nodes after the heal, so they get only this many windows."""
 
 BEHIND_MAX = 8
 """A window is judged when this many newer ones have begun, even if no auditor has read it."""
@@ -83,9 +71,8 @@ NO_WINDOW = -1
 
 
 def can_judge_windows(checker: str) -> bool:
-    """Whether a checker works for a run in windows. A user's checker says so with `judges_windows = True`."""
-    known = (*WITHOUT_FINAL_READS, *WITH_FINAL_READS, *ON_LAST_WINDOWS, *registry.OF_EVERY_SYSTEM)
-    return checker in known or getattr(registry.CHECKERS.get(checker), "judges_windows", False)
+    """Whether a checker works for a run in windows."""
+    return find_checker(checker).judges_windows or find_checker(checker).subject != "answers"
 
 
 class _Window:
@@ -123,14 +110,9 @@ class WindowJudge:
         self._stream, self._header, self._on_anomaly = stream, header, on_anomaly
         counted = {*map(checker_of, header.obligations)}
         needed = verdicts.select_needed_checkers(History(header, ()))
-        self._checkers = [
-            name
-            for name in needed
-            if name in counted
-            and can_judge_windows(name)
-            and name not in (*registry.OF_EVERY_SYSTEM, *ON_LAST_WINDOWS)
-        ]
-        self._watched = {f: name for f, name in WATCHED.items() if name in counted and name in needed}
+        counting = [CHECKERS[name] for name in needed if name in counted]
+        self._checkers = [each.name for each in counting if each.judges_windows]
+        self._watched = {each.watches: each.name for each in counting if each.watches}
         self._outline = Outline(header)
         self._windows: dict[int, _Window] = {}
         self._open: dict[int, _Window] = {}
@@ -186,7 +168,7 @@ class WindowJudge:
         unfinished = [Operation(stack[0]) for _, stack in self._running.values()]
         self._outline.add_operations([op for op in unfinished if not is_auditor(op.process)])
         needed = verdicts.select_needed_checkers(outline := self._outline.excerpt())
-        names = [name for name in needed if name in ON_LAST_WINDOWS]
+        names = [name for name in needed if CHECKERS[name].subject == "replicas"]
         latest = self._fetch_latest() if names else []
         for window in [*self._open.values()]:
             self._judge(window)
@@ -200,7 +182,7 @@ class WindowJudge:
             earlier = [f"{verdict.checker} before the last windows"] * is_partial
             not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
-        others = [name for name in needed if name in registry.OF_EVERY_SYSTEM]
+        others = [name for name in needed if CHECKERS[name].subject == "run"]
         known |= {verdict.checker: verdict for verdict in registry.check_all(outline, others)}
         decision = verdicts.conclude(outline, [known[name] for name in needed if name in known], failure)
         return Judged(decision, self._illustrate(decision))
@@ -311,7 +293,7 @@ class WindowJudge:
         history = Excerpt(self._header, [*self._describe_nodes(events), *events])
         last_reads = _find_last_reads(history)
         window.answers = array("Q", map(_hash_answer, last_reads))
-        names = [name for name in self._checkers if name not in WITHOUT_FINAL_READS]
+        names = [name for name in self._checkers if CHECKERS[name].needs_final_reads]
         ended = _as_final(history, last_reads) if names else history
         found = {
             verdict.checker: (verdict, part)
@@ -386,7 +368,7 @@ class WindowJudge:
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
         example = self._examples.get(checker) or registry.run_checker(checker, History(self._header, ()))
         summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
-        across = [f"{checker} across the borders of windows"] * (checker in ACROSS_KEYS and windows > 1)
+        across = [f"{checker} across the borders of windows"] * (CHECKERS[checker].spans_keys and windows > 1)
         not_judged = "; ".join(filter(None, [example.not_judged, *across]))
         return replace(example, evidence=evidence | {"summary": summary}, not_judged=not_judged, proofs=())
 

@@ -208,7 +208,7 @@ def test_values_replaced_by_a_removed_write_stay_replaced() -> None:
         """
     )
     lost = Anomaly(kind="vanished", key="x", message="", witness=(0, 4, 6))
-    cut = Cut(Source(history), "lost_writes", lost)
+    cut = Cut(Source(history), CHECKERS["lost_writes"](), lost)
     [first, third, read] = cut.only([0, 4, 6]).operations
     assert (first.invoke.value, third.invoke.meta["context"], read.value) == (1, [1], [3])
     # Without put 3, the read returns 1, which put 3 had replaced.
@@ -252,7 +252,11 @@ def test_a_delete_outside_of_the_witness_still_explains_a_missing_value() -> Non
         1 ok     get [] key=x
         """
     )
-    cut = Cut(Source(history), "lost_writes", Anomaly(kind="vanished", key="x", message="", witness=(0, 4)))
+    cut = Cut(
+        Source(history),
+        CHECKERS["lost_writes"](),
+        Anomaly(kind="vanished", key="x", message="", witness=(0, 4)),
+    )
     assert not CHECKERS["lost_writes"]().check(cut.only([0, 4])).anomalies
 
 
@@ -268,7 +272,9 @@ def test_a_write_outside_of_the_witness_still_explains_a_register() -> None:
         """
     )
     cut = Cut(
-        Source(history), "linearizability", Anomaly(kind="stale-read", key="x", message="", witness=(0, 4))
+        Source(history),
+        CHECKERS["linearizability"](),
+        Anomaly(kind="stale-read", key="x", message="", witness=(0, 4)),
     )
     assert not CHECKERS["linearizability"]().check(cut.only([0, 4])).anomalies
 

@@ -24,7 +24,7 @@ LOST = """
 """
 
 
-class Crashes:
+class Crashes(Checker):
     name = "siblings"
 
     def check(self, history: History) -> Verdict:
@@ -218,7 +218,7 @@ def test_every_fault_of_a_written_schedule_needs_an_effect(config: dict[str, Any
 
 @pytest.mark.parametrize("f", ["enqueue", "send", "put", "cas"])
 def test_a_checker_of_a_plugin_accepts_any_values(monkeypatch: pytest.MonkeyPatch, f: str) -> None:
-    class Orders:
+    class Orders(Checker):
         name = "orders"
 
         def check(self, history: History) -> Verdict:

@@ -15,7 +15,6 @@ from typing import Any
 
 import click
 
-from sunder.checkers.registry import GUARANTEES
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.options import option, with_json, with_plugins
 from sunder.harness.cli.settings_options import with_settings
@@ -362,5 +361,5 @@ def list_descriptions(kind: str) -> dict[str, str]:
     if kind == "system":
         return {name: DATABASES.describe(name) for name in known}
     if kind == "checker":
-        return {name: f"Checks that {GUARANTEES[name]}." if name in GUARANTEES else "" for name in known}
+        return {name: f"Checks that {each.claim}." if each.claim else "" for name, each in known.items()}
     return {name: each.description for name, each in known.items()}

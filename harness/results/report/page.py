@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from sunder.checkers.health.faults import faults_not_injected
-from sunder.checkers.registry import GUARANTEES
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
@@ -198,7 +198,7 @@ def _cause(run: RunData, result: Result, broken: Sequence[Verdict]) -> Iterator[
 
     `broken` contains the verdicts of the checkers that found a broken guarantee.
     """
-    if guarantee := GUARANTEES.get(broken[0].checker):
+    if guarantee := find_checker(broken[0].checker).claim:
         yield el("p", el("b", "Broken guarantee: "), f"{guarantee}.")
     first = broken[0].anomalies[0]
     if when := _when(run, first):

@@ -10,7 +10,7 @@ import msgspec
 import yaml
 
 from sunder.checkers.obligations import Obligation, Status
-from sunder.checkers.registry import GUARANTEES
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.common import yaml_text
@@ -387,7 +387,7 @@ def _checker(v: Verdict) -> Markup:
             icon(tone(v)),
             el("span", v.checker, class_="title"),
             el("span", tone(v).replace("-", " "), class_="outcome"),
-            el("span", format_message(v.reason or GUARANTEES.get(v.checker, "")), class_="reason"),
+            el("span", format_message(v.reason or find_checker(v.checker).claim), class_="reason"),
         ),
         el("div", *(parts or [el("p", "No evidence was recorded.", class_="hint")]), class_="inside"),
         class_=f"checker tone-{tone(v)}",

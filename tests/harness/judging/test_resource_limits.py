@@ -15,7 +15,7 @@ from large import journal as large_journal
 
 from sunder.checkers import registry
 from sunder.checkers.registry import check_all
-from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude
+from sunder.checkers.verdict import Checker, OverBudget, Valid, Verdict, conclude
 from sunder.harness.cli.main import cli
 from sunder.harness.cli.options import memory_bytes
 from sunder.harness.common.errors import UsageError, positive_seconds
@@ -33,7 +33,7 @@ class Endless:
             pass
 
 
-class Greedy:
+class Greedy(Checker):
     name = "availability"
 
     def check(self, history: History) -> Verdict:
@@ -72,7 +72,7 @@ def test_a_time_limit_holds_although_its_signal_arrives_in_a_destructor() -> Non
             pass
 
 
-class BrokenOffInAKernel:
+class BrokenOffInAKernel(Checker):
     """Compiled code wraps the exception of the alarm in a SystemError."""
 
     name = "availability"
