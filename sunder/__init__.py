@@ -46,9 +46,6 @@ if TYPE_CHECKING:
     from sunder.harness.core.api.arguments import keys as keys
     from sunder.harness.core.api.botocore import botocore_operations as botocore_operations
     from sunder.harness.core.api.operations import operation as operation
-    from sunder.harness.core.aspects.administration import Administration as Administration
-    from sunder.harness.core.aspects.behavior import Behavior as Behavior
-    from sunder.harness.core.aspects.deployment import Deployment as Deployment
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
     from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
@@ -56,8 +53,18 @@ if TYPE_CHECKING:
     from sunder.harness.core.cluster.own_load import Now as Now
     from sunder.harness.core.database import Database as Database
     from sunder.harness.core.fault import Fault as Fault
+    from sunder.harness.core.guarantees import Checks as Checks
     from sunder.harness.core.inspector import Inspector as Inspector
     from sunder.harness.core.maintenance import maintenance as maintenance
+    from sunder.harness.core.parts import Backups as Backups
+    from sunder.harness.core.parts import Deployment as Deployment
+    from sunder.harness.core.parts import Diagnostics as Diagnostics
+    from sunder.harness.core.parts import Membership as Membership
+    from sunder.harness.core.parts import Part as Part
+    from sunder.harness.core.parts import Releases as Releases
+    from sunder.harness.core.parts import Replication as Replication
+    from sunder.harness.core.parts import Timing as Timing
+    from sunder.harness.core.parts import Tolerance as Tolerance
     from sunder.harness.core.properties import always as always
     from sunder.harness.core.properties import sometimes as sometimes
     from sunder.harness.core.test import Test as Test
@@ -105,17 +112,26 @@ PUBLIC = {
     "harness.core.api.arguments": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys"),
     "harness.core.api.botocore": ("botocore_operations",),
     "harness.core.api.operations": ("operation",),
-    "harness.core.aspects.administration": ("Administration",),
-    "harness.core.aspects.behavior": ("Behavior",),
-    "harness.core.aspects.deployment": ("Deployment",),
     "harness.core.client": ("Client", "Node"),
     "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
     "harness.core.cluster.own_load": ("Now",),
     "harness.core.database": ("Database",),
     "harness.core.fault": ("Fault",),
+    "harness.core.guarantees": ("Checks",),
     "harness.core.inspector": ("Inspector",),
     "harness.core.maintenance": ("maintenance",),
+    "harness.core.parts": (
+        "Backups",
+        "Deployment",
+        "Diagnostics",
+        "Membership",
+        "Part",
+        "Releases",
+        "Replication",
+        "Timing",
+        "Tolerance",
+    ),
     "harness.core.properties": ("always", "sometimes"),
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),
@@ -134,6 +150,12 @@ PUBLIC = {
     "workloads.workload": ("Workload",),
 }
 """The public names of each module."""
+
+REMOVED = {
+    "System": "sunder.Database",
+    "Behavior": "sunder.Timing or sunder.Replication",
+    "Administration": "sunder.Membership or sunder.Backups",
+}
 
 
 def run(
@@ -205,6 +227,6 @@ def __getattr__(name: str) -> Any:
             return getattr(import_module(f"sunder.{module}"), name)
     if name in ("databases", "nemeses", "workloads"):
         return import_module(f"sunder.{name}")
-    if name == "System":
-        raise AttributeError("sunder.System has been removed: write sunder.Database")
+    if name in REMOVED:
+        raise AttributeError(f"sunder.{name} has been removed: write {REMOVED[name]}")
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")

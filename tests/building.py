@@ -53,7 +53,7 @@ def open_cluster(
 
 def guarantees_of(database: sunder.Database, workload: str = "register") -> dict[str, Any]:
     test = make_test(database, workload)
-    return test.database.guarantees_by_checker(test.workload)
+    return sunder.Checks.of(test.database).guarantees_by_checker(test.workload)
 
 
 def problems_of(database: sunder.Database, workload: str = "register", **more: Any) -> list[str]:

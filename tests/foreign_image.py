@@ -120,5 +120,5 @@ class Tiny(sunder.Database):
     client = Client
     image = IMAGE
     data = "/data"
-    formation_seconds = 0.2  # the nodes share nothing, so waiting is useless
-    survives = ("wipe", "rollback")
+    timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
+    tolerance = sunder.Tolerance(survives=("wipe", "rollback"))

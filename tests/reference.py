@@ -16,6 +16,7 @@ from sunder.harness.cli.main import commands
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.core import declaration
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import MUTANTS
@@ -45,7 +46,10 @@ def options(command: click.Command) -> str:
 
 def settings(system: str) -> str:
     """Returns a Markdown table of a system's own options. Leaves out the internal constants of the built-in store."""
-    rows = [(f"`{o.key}`", o.metavar or "true|false", o.help) for o in DATABASES[system].options().values()]
+    rows = [
+        (f"`{o.key}`", o.metavar or "true|false", o.help)
+        for o in declaration.list_options(DATABASES[system]).values()
+    ]
     return table(("option", "value", "meaning"), [row for row in rows if row[2]])
 
 

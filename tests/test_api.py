@@ -162,9 +162,13 @@ def test_an_impossible_test_is_refused(changed: dict[str, Any], problem: str) ->
         sunder.run(sunder.Test(**{**usual, **changed}))
 
 
-class Unguarded(Txdb):
+class UnguardedChecks(sunder.Checks):
     def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
         return {}
+
+
+class Unguarded(Txdb):
+    checks = UnguardedChecks()
 
 
 class Unheard(Txdb):
@@ -232,8 +236,8 @@ class Forgetful:
 
 
 class Memory(sunder.Database, sunder.Simulated):
-    read_every_node = False
-    waived: ClassVar = {"formation": "it has one node"}
+    replication = sunder.Replication(read_every_node=False)
+    checks = sunder.Checks(waived={"formation": "it has one node"})
 
     class client(sunder.Client):
         timeout_seconds = 0
@@ -249,9 +253,11 @@ class Memory(sunder.Database, sunder.Simulated):
         async def ask(self, request: str) -> bytes:
             return (await self.transport.request(request.encode(), 1_000_000_000)).partition(b"\r\n\r\n")[2]
 
-    class inspector(sunder.Inspector):
+    class Counter(sunder.Inspector):
         async def before_final_reads(self, keys: Sequence[str]) -> None:
             self.recorder.observe("keys", len(keys))
+
+    diagnostics = sunder.Diagnostics(inspector=Counter)
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Any) -> Any:
         return Forgetful()

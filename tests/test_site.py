@@ -34,8 +34,8 @@ def test_the_search_finds_pages_and_docstrings(page: Page) -> None:
     opened(page, SITE / "index.html")
     page.get_by_placeholder("Search").fill("excluded_faults")
     page.keyboard.press("Enter")
-    page.get_by_role("link", name="sunder.Database.excluded_faults").click()
-    assert page.url.endswith("docs/reference/api.html#sunder.Database.excluded_faults")
+    page.get_by_role("link", name="sunder.Tolerance.excluded_faults").click()
+    assert page.url.endswith("docs/reference/api.html#sunder.Tolerance.excluded_faults")
 
 
 @needs_hunt

@@ -12,7 +12,9 @@ from sunder.harness.databases import nats
 
 
 class DamagedNats(nats.Nats):
-    survives = ("rot",)  # checksums and copies should protect the data if only one node has damaged files
+    tolerance = sunder.Tolerance(
+        survives=("rot",),  # checksums and copies should protect the data if only one node has damaged files
+    )
 
     def files(self, node, nodes):
         more = "http: 8222\naccounts { $SYS { users = [{ user: admin, password: sunder }] } }\n"

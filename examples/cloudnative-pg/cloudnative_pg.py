@@ -9,12 +9,14 @@ import sunder
 class CloudNativePg(sunder.Database):
     port = 5432
     guarantees = {"append": "serializable"}
-    last_read_seconds = 60.0
-    # A primary that is cut off fails its liveness probe. If it was replaced, it restarts as a replica.
-    expected_exits = tuple(
-        sunder.ExpectedExit(fault, log, after_seconds=120)
-        for fault in ("cut-machine", "block-api", "partition", "pause")
-        for log in ("failed liveness probe", "old primary")
+    timing = sunder.Timing(last_read_seconds=60.0)
+    tolerance = sunder.Tolerance(
+        # A primary that is cut off fails its liveness probe. If it was replaced, it restarts as a replica.
+        expected_exits=tuple(
+            sunder.ExpectedExit(fault, log, after_seconds=120)
+            for fault in ("cut-machine", "block-api", "partition", "pause")
+            for log in ("failed liveness probe", "old primary")
+        ),
     )
 
     def formed(self, cluster):

@@ -18,7 +18,7 @@ class Compose(sunder.Database):
 class Program(sunder.Database):
     """The bare server on sunder's own file system, which can lose power."""
 
-    collect = ("cover",)
+    diagnostics = sunder.Diagnostics(collect=("cover",))
 
     def files(self, node, nodes):
         return {"kv": Path(__file__).parent / "bin/kv"}

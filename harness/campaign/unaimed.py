@@ -9,6 +9,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import ALL
+from sunder.harness.core import declaration
+from sunder.harness.core.parts import Timing
 
 BUDGET = "1h"
 
@@ -29,7 +31,7 @@ def make_plan(system: str, budget: str | None, **own: Any) -> config.Plan:
     """
     configuration.must_exist("system", system)
     database, budget = DATABASES[system], budget or BUDGET
-    seconds = max(TIME_SECONDS_MIN, TIME_INTERVALS * database.nemesis_interval_seconds)
+    seconds = max(TIME_SECONDS_MIN, TIME_INTERVALS * Timing.of(database).nemesis_interval_seconds)
     usual: dict[str, Any] = {"system": system, "nemesis": ALL, "vary": ALL, "time": f"{seconds:g}s"}
     usual |= (
         {"world": "ssh"}
@@ -41,7 +43,7 @@ def make_plan(system: str, budget: str | None, **own: Any) -> config.Plan:
     content = {"defaults": usual, "budget": budget}
     workloads, problems = list[str](), list[UsageError]()
     plan: config.Plan | None = None
-    for workload in database.workloads:
+    for workload in declaration.list_workloads(database):
         try:
             plan = config.plan(
                 {**content, "workloads": workload, "seeds": 1}, name=system, source=system, **own

@@ -14,6 +14,7 @@ import click
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
 from sunder.harness.config.installed_plugins import load_plugins
+from sunder.harness.core import declaration
 from sunder.history import compiled
 from sunder.history.limits import short
 from sunder.history.op import BUILT_IN
@@ -144,7 +145,7 @@ def _no_such_option(problem: click.NoSuchOption) -> str:
     remedy = (
         f"did you mean {problem.possibilities[0]!r}?" if problem.possibilities else f"see `{where} --help`"
     )
-    if where == "sunder run" and name in DATABASES[BUILT_IN].options():
+    if where == "sunder run" and name in declaration.list_options(DATABASES[BUILT_IN]):
         remedy = f"write `--option {name}=VALUE`"
     return f"unknown option {problem.option_name!r}: {remedy}"
 

@@ -16,6 +16,7 @@ from sunder.harness.compare.plan import Design
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import declaration
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder
 from sunder.history import journal, shape
@@ -96,7 +97,7 @@ def row(design: Design, run: run_folder.SavedRun | str) -> Row:
     history = journal.read_journal(run_files.find_history(run.folder))
 
     def measure_family(family: str, measurement: Callable[[History], T]) -> T | str:
-        if why := DATABASES[design.system].refused_faults().get(family):
+        if why := declaration.list_refused_faults(DATABASES[design.system]).get(family):
             return why if design.replicated else NO_REPLICAS
         try:
             return measurement(history)

@@ -10,6 +10,7 @@ from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import declaration
 
 WORKLOAD = "set"
 
@@ -85,7 +86,11 @@ def select_designs(names: tuple[str, ...]) -> tuple[Design, ...]:
 
 def settings(design: Design, runs: Path, seed: int) -> Settings:
     """Returns the settings of the run that measures a design. Raises UsageError if the system does not support them."""
-    faults = [fault for fault in FAULTS if fault.family not in DATABASES[design.system].refused_faults()]
+    faults = [
+        fault
+        for fault in FAULTS
+        if fault.family not in declaration.list_refused_faults(DATABASES[design.system])
+    ]
     asked = {
         "system": design.system,
         "workload": WORKLOAD,
@@ -108,7 +113,7 @@ def _schedule(faults: list[Fault], plain: Settings) -> str:
     of this minority.
     """
     small, leader = "minority with leader", "leader"
-    if not DATABASES[plain.system].knows_leader():
+    if not declaration.knows_leader(DATABASES[plain.system]):
         # Hit the last nodes, because in some databases the first ones run services that no other node has.
         minority = [f"n{plain.nodes - i}" for i in range(max(1, (plain.nodes - 1) // 2))]
         small, leader = f"[{', '.join(minority)}]", minority[0]

@@ -9,6 +9,7 @@ from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import execution
+from sunder.harness.core.parts import Choices
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.judging.result import Result
@@ -26,7 +27,7 @@ def label(test: Test) -> Test:
     return replace(
         test,
         name=test.name or settings.title,
-        config=configuration.record_settings(settings, test.database.drawn),
+        config=configuration.record_settings(settings, Choices.of(test.database).draw()),
     )
 
 

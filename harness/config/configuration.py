@@ -19,6 +19,9 @@ from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
 from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
+from sunder.harness.core import declaration
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Choices, Deployment, Timing
 from sunder.harness.core.test import Test
 from sunder.harness.core.validation import find_problems
 from sunder.harness.judging.verdicts import must_be_obligations
@@ -183,14 +186,14 @@ def defaults(preset: str | None, world: str | None, system: str | None = None) -
     if system is not None and system != BUILT_IN:
         must_exist("system", system)
         found = DATABASES[system]
-        values["workload"] = next(iter(found.workloads), "register")
+        values["workload"] = next(iter(declaration.list_workloads(found)), "register")
         if needs_real_nodes(found):
             values["world"] = "docker"
-        values["nemesis_interval"] = found.nemesis_interval_seconds
-        excluded = found.refused_faults()
-        if found.nodes_max:
-            values["nodes"] = min(found.nodes_max, Settings().nodes)
-        if found.nodes_max == 1:  # it has no links
+        values["nemesis_interval"] = Timing.of(found).nemesis_interval_seconds
+        excluded = declaration.list_refused_faults(found)
+        if nodes_max := Deployment.of(found).nodes_max:
+            values["nodes"] = min(nodes_max, Settings().nodes)
+        if nodes_max == 1:  # it has no links
             excluded = (*excluded, "partition")
     if preset is not None:
         must_exist("preset", preset)
@@ -298,8 +301,8 @@ def validate(s: Settings, *, elsewhere: bool = False) -> None:
 
 def check_test(test: Test, *, elsewhere: bool = False) -> None:
     """Raises UsageError for the first problem with a test. `elsewhere` means the same as in `validate`."""
-    world, chosen = test.world, test.database.chosen.items()
-    must_be_obligations([*test.waive, *test.database.waived])
+    world, chosen = test.world, Choices.of(test.database).chosen.items()
+    must_be_obligations([*test.waive, *Checks.of(test.database).waived])
     if unfit := set(chosen) - set(fitting(chosen, test.database.name, world.name)):
         names, other = ", ".join(sorted(name for name, _ in unfit)), "docker" if world.simulated else "sim"
         raise UsageError(

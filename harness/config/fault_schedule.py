@@ -14,6 +14,7 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Form, Option
 from sunder.harness.config.fault_text import NODES, SERIES, duration_ns, duration_text, fields_of, words
+from sunder.harness.core import declaration
 from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.plan import Budget
 from sunder.harness.core.test import Test
@@ -106,11 +107,11 @@ def _find_misfit(fault: Action, test: Test) -> str:
             return f"{name} is a supporting node, which {fault.family} cannot hit: name one of {', '.join(test.nodes)}"
         if (key := key_of(name)) and key not in (keys := test.workload.keys(test.workload_options)):
             return f"{refuse_unknown('key', key, keys)}; the workload {test.workload.name} uses these"
-        if (name == LEADER or group_of(name)) and not database.knows_leader():
+        if (name == LEADER or group_of(name)) and not declaration.knows_leader(database):
             return f"{database.name} does not say which node leads: name a node, or add a method `leader` to its client"
     if isinstance(fault, Restart) and fault.upgraded:
         return test.world.upgrade_problem(database, fault.version)
-    if isinstance(fault, Replace) and fault.dead == fault.node and not database.defines("join"):
+    if isinstance(fault, Replace) and fault.dead == fault.node and not declaration.can_rejoin(database):
         return "a node of this system cannot replace itself: name another node"
     return ""
 

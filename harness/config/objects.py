@@ -13,6 +13,7 @@ from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
 from sunder.harness.core.fault import CUSTOM_FAULTS
+from sunder.harness.core.parts import Choices, Timing
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
 from sunder.nemeses.fault import FAMILY
@@ -89,14 +90,15 @@ def make_settings(test: Test) -> Settings:
         preset=test.config.get("preset"),
         mutant=test.config.get("mutant"),
         system=test.database.name,
-        options=tuple(sorted(test.database.chosen.items())),
+        options=tuple(sorted(Choices.of(test.database).chosen.items())),
         world=test.world.name,
         workload=test.workload.name,
         nemesis=test.families,
         faults=test.script and test.script.text,
         checkers=test.checker_names or None,
         waive=tuple(test.waive) or None,
-        nemesis_interval_seconds=test.nemesis_interval_seconds or test.database.nemesis_interval_seconds,
+        nemesis_interval_seconds=test.nemesis_interval_seconds
+        or Timing.of(test.database).nemesis_interval_seconds,
         seed=test.seed,
         reseed=tuple(test.reseed) or None,
         fail_fast=test.fail_fast or None,

@@ -30,11 +30,13 @@ from sunder.harness.config.fault_text import SERIES
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, describe
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import own_classes
 from sunder.harness.core.fault import CUSTOM_FAULTS, Fault, add_fault
+from sunder.harness.core.parts import Choices
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
 from sunder.harness.worlds.nodes.world import RealWorld
@@ -165,7 +167,10 @@ def _problem(noun: str, thing: Any) -> str:
         return f"a saved run cannot keep its field {own[0]}: make it a ClassVar, or use one of {', '.join(WORLD_FIELDS)}"
     if noun == "system":
         return _wrong_names(
-            "workloads", thing.workloads, WORKLOADS, "add methods such as `read` and `write` to its client"
+            "workloads",
+            declaration.list_workloads(thing),
+            WORKLOADS,
+            "add methods such as `read` and `write` to its client",
         )
     return ""
 
@@ -194,7 +199,7 @@ def register_test(test: Test) -> None:
     """
     kind = type(test.database)
     try:
-        kind(**test.database.chosen)
+        kind(**Choices.of(test.database).chosen)
     except TypeError as problem:
         raise UsageError(
             f"a replay could not create {kind.__name__} again ({problem}): remove its constructor, and declare each "

@@ -13,6 +13,7 @@ from typing import Any
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.config.fault_text import SERIES
+from sunder.harness.core import declaration
 from sunder.harness.core.client import Client
 from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
@@ -69,7 +70,7 @@ class Databases(UserDict[str, type[Database]]):
     def describe(self, name: str) -> str:
         """Describes a database without importing its driver."""
         if self.data[name] is not Database:
-            return self.data[name].description
+            return declaration.summarize(self.data[name])
         source = (files(SHIPPED) / f"{name}.py").read_text("utf-8")
         return (ast.get_docstring(ast.parse(source)) or name).partition("\n")[0]
 
@@ -117,7 +118,7 @@ def usual_system(workload: str) -> str:
     # The Dynamo store has only reads and writes. Workloads of the class PassThrough may need other operations, such as
     # transactions.
     whole = isinstance(WORKLOADS.get(workload), PassThrough)
-    in_txdb = set(workload.split(",")) <= {*Txdb.workloads}
+    in_txdb = set(workload.split(",")) <= {*declaration.list_workloads(Txdb)}
     return Txdb.name if whole and in_txdb else Dynamo.name
 
 
@@ -127,7 +128,7 @@ def options_of_system(system: str) -> Mapping[str, Option] | None:
     Returns None if the system's plugin is not loaded, or if its driver is not installed.
     """
     try:
-        return DATABASES[system].options()
+        return declaration.list_options(DATABASES[system])
     except (KeyError, MissingDriver):
         return None
 

@@ -70,7 +70,7 @@ class Client:
     the quorums and the lifetime that the workload has chosen.
 
     A client may instead have one method `perform(f, key, value)` for all workloads except `register` and `set`. It gets
-    each operation as the history has it, and returns the value of its completion. The database must then list `workloads`.
+    each operation as the history has it, and returns the value of its completion. It must then list its `workloads`.
 
     Plain methods run in a separate thread, `async` methods on the event loop. At high rates, clients run in several
     processes, so they must share nothing but the database.
@@ -92,6 +92,8 @@ class Client:
     0 means that each method limits its own time. If one does not, the run may never end."""
     guarantees: ClassVar[Mapping[str, Any]] = {}
     """What the database guarantees to this client, as in `Database.guarantees`."""
+    workloads: ClassVar[tuple[str, ...]] = ()
+    """The names of the workloads that the client can run, the default first. By default, they follow from its methods."""
     system: ClassVar[str] = ""
     """The shipped database that this client is for, such as `etcd`. Empty if you describe the database yourself."""
     options: ClassVar[Mapping[str, Option]] = {}
@@ -142,6 +144,7 @@ class Client:
             cls,
             Client,
             own=[*options, *cls.options, *(n for n in dir(cls) if callable(getattr(cls, n, None)))],
+            elsewhere={"promises": "write `guarantees`"},
         )
         for name in ("definite", "indefinite"):
             if not all(map(inspect.isclass, listed := getattr(cls, name))):
@@ -221,37 +224,40 @@ KINDS: dict[type, tuple[Any, str]] = {
 attribute's default."""
 
 
-REMOVED = {"promises": "guarantees"}
-"""The attributes of earlier versions, each with its replacement."""
-
 LIKENESS_MIN = 0.85
 """A name is taken for a misspelling of another if they are this similar, as `difflib` measures it."""
 
 
-def check_attributes(cls: type, base: type, own: Collection[str] = ()) -> None:
+def check_attributes(cls: type, base: type, own: Collection[str], elsewhere: Mapping[str, str]) -> None:
     """Raises UsageError if a user's class misspells an attribute of `base`, or sets one to a value of the wrong type.
 
-    sunder would never read a misspelt attribute, so a guarantee could go unjudged. `own` has names that the user has declared.
+    sunder would never read a misspelt attribute, so a guarantee could go unjudged. `own` has names that the user has
+    declared. `elsewhere` has names that do not belong in such a class, each with what to do instead.
     """
-    known = [name for name in dir(base) if name[0] != "_"]
+    known = {name: f"did you mean `{name}`?" for name in dir(base) if name[0] != "_"}
+    advice = known | {name: f"{instead}." for name, instead in elsewhere.items()}
     # Short names are like too many others, such as `port` and `ports`. Without most of them, no node starts anyway.
-    distinct = [
-        name for name in known if (len(name) > 7 or "_" in name) and name not in ("replicas", "releases")
-    ]
+    distinct = [n for n in advice if (len(n) > 7 or "_" in n) and n not in ("replicas", "releases")]
     mixins = [each for each in cls.__mro__[1:] if each not in base.__mro__ and base not in each.__mro__]
-    for name in sorted({name for each in (cls, *mixins) for name in vars(each)} - {*known, *own}):
-        if name in REMOVED:
-            raise UsageError(f"{cls.__name__} has `{name}`, which has been removed: write `{REMOVED[name]}`")
-        if name.islower() and name[0] != "_" and (near := get_close_matches(name, distinct, 1, LIKENESS_MIN)):
+    for name in sorted({name for each in (cls, *mixins) for name in vars(each)} - {*known}):
+        is_suspect = name not in own and name.islower() and name[0] != "_"
+        near = (
+            [name] if name in elsewhere else is_suspect and get_close_matches(name, distinct, 1, LIKENESS_MIN)
+        )
+        if near:
             raise UsageError(
-                f"{cls.__name__} has `{name}`, which sunder never reads: did you mean `{near[0]}`? "
-                f"If it is your own, call it `_{name}`"
+                f"{cls.__name__} has `{name}`, which sunder never reads: {advice[near[0]]} "
+                f"If it is your own, give it another name, such as `_{name}`"
             )
     for name in vars(cls).keys() - {"__doc__"}:
-        usual: object = inspect.getattr_static(base, name, None)
-        accepted, wanted = KINDS.get(type(usual), (object, ""))
-        if not isinstance(vars(cls)[name], (accepted, property)):
-            raise UsageError(f"{cls.__name__} has {name} = {vars(cls)[name]!r}, but it must be {wanted}")
+        check_type(cls, name, vars(cls)[name], inspect.getattr_static(base, name, None))
+
+
+def check_type(cls: type, name: str, value: object, default: object) -> None:
+    """Raises UsageError if the value of an attribute does not have the type of its default."""
+    accepted, wanted = KINDS.get(type(default), (object, ""))
+    if not isinstance(value, (accepted, property)):
+        raise UsageError(f"{cls.__name__} has {name} = {value!r}, but it must be {wanted}")
 
 
 @lru_cache(256)

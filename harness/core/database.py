@@ -2,49 +2,112 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from copy import copy
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self, cast
 
-from sunder.checkers.guarantees import ExpectedExit
-from sunder.harness.core import guarantees
-from sunder.harness.core.aspects.administration import Administration
-from sunder.harness.core.aspects.behavior import Behavior
-from sunder.harness.core.aspects.deployment import Deployment
-from sunder.harness.core.client import Client, Node
-from sunder.harness.core.declaration import Declaration
-from sunder.workloads.workload import Workload
+from sunder.harness.common import options
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core import declaration
+from sunder.harness.core.client import Client, Node, check_attributes
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.maintenance import find_operations
+from sunder.harness.core.parts import (
+    PARTS,
+    RELEASE_OPTIONS,
+    Backups,
+    Choices,
+    Deployment,
+    Diagnostics,
+    Membership,
+    Part,
+    Releases,
+    Replication,
+    Timing,
+    Tolerance,
+    list_names,
+)
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
+    from sunder.harness.core.test import Test
+
+TOPICS = (Deployment, Timing, Replication, Tolerance, Diagnostics, Releases, Membership, Backups, Checks)
+
+ELSEWHERE = {
+    **{name: f"use `{name}` of `sunder.{each.__name__}`" for each in TOPICS for name in list_names(each)},
+    "promises": "write `guarantees`",
+    "exits_by_design": "use `expected_exits` of `sunder.Tolerance`",
+    "releases": "use `release_folders` of `sunder.Releases`",
+    "description": "write a docstring",
+    "workloads": "use `workloads` of the client",
+    **dict.fromkeys(
+        ("options", "chosen", "drawn"), "declare each option with `sunder.option`, and read its attribute"
+    ),
+    **dict.fromkeys(("client_type", "chosen_client", "client_options"), "use `client`"),
+    "client_port": "use `port`",
+    **dict.fromkeys(("levels", "lacks_guarantee"), "use `guarantees`"),
+    "knows_leader": "use `leader` of the client",
+    "list_maintenance": "mark methods with `sunder.maintenance`",
+    "refused_faults": "use `excluded_faults` of `sunder.Tolerance`",
+    "bind": "pass the database to `sunder.Test`",
+    "replace": "use `copy.copy`",
+    "defines": "compare the method with that of `sunder.Database`",
+}
+"""The names that a database does not have, or no longer has, each with its replacement."""
 
 
-class Database(Deployment, Behavior, Administration, Declaration):
-    """A database under test. All attributes and methods are optional, and most methods may be `async`.
+class _ClientInSameFile:
+    """The default of `Database.client`."""
 
-    `Deployment` says where its nodes come from, such as an `image`. Few databases need `Behavior` and `Administration`.
-    The constructor takes the options of the database and of its client, as in `Etcd(reads="local")`. During a run,
-    `self.test` is the `sunder.Test`.
+    def __get__(self, _database: object, owner: type[Database]) -> type[Client]:
+        found = (
+            [Client] if owner is Database else declaration.own_classes(sys.modules[owner.__module__], Client)
+        )
+        if len(found) != 1:
+            count = "no class" if not found else f"{len(found)} classes"
+            raise UsageError(
+                f"{owner.__module__} has {count} derived from sunder.Client: write one, or set `client` in {owner.__name__}"
+            )
+        return found[0]
+
+
+class Database:
+    """A database under test. All attributes and methods are optional, and `formed` and `set_up` may be `async`.
+
+    Set `image`, `compose`, `packages` or `start` to say where the nodes come from, unless the world has running nodes.
+    Everything else is an optional object, such as `timing = sunder.Timing(restart_seconds=120)`.
+
+    The constructor takes the options of the database and of its client, as in `Etcd(reads="local")`.
     """
 
     name: ClassVar[str] = ""
     """The name for `--system`. By default, the name of the class in lower case."""
-    client: ClassVar[type[Client] | None] = None
-    """The class of its clients. By default, the class in the same file that derives from `sunder.Client`."""
+    client: ClassVar[type[Client]] = cast("type[Client]", _ClientInSameFile())
+    """The class of its clients. By default, the class in the same file that derives from `sunder.Client`.
+    `self.client` has the chosen options as attributes."""
     port: ClassVar[int] = 0
-    """The port for clients."""
+    """The port for clients. By default, the `port` of the client."""
     guarantees: ClassVar[Mapping[str, Any]] = {}
     """The consistency or isolation level for each workload, such as `{"append": "serializable"}`. Registers are
     linearizable by default, but may have weaker levels, such as `{"register": "no lost writes, converges within 10 s"}`.
     """
-    survives: ClassVar[tuple[str, ...]] = ()
-    """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the guarantees still hold."""
-    excluded_faults: ClassVar[Mapping[str, str]] = {}
-    """The families of faults after which the guarantees do not hold, each with the reason. sunder refuses them."""
-    expected_exits: ClassVar[tuple[ExpectedExit, ...]] = ()
-    """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
-    waived: ClassVar[Mapping[str, str]] = {}
-    """Obligations that shall not count, each with the reason. The console and the report list them."""
+    image: ClassVar[str] = ""
+    """The Docker image of a node. The image needs no shell and no tools."""
+    compose: ClassVar[str] = ""
+    """The path of a compose file, relative to the Python file with this class."""
+    packages: ClassVar[tuple[str, ...]] = ()
+    """Debian packages or Maven artifacts that contain the database. `command` then starts the nodes."""
+    start: ClassVar[str] = ""
+    """The command that starts the database on a host where it is installed, such as `systemctl start postgresql`."""
+    stop: ClassVar[str] = ""
+    """The command that stops the database on such a host."""
+    data: ClassVar[str] = ""
+    """The directory with the database's files. Disk faults need it. Without an image, sunder provides one."""
+    test: Test
+    """The test that this copy of the database belongs to. Each test has its own copy."""
 
     def command(self, node: Node, nodes: Sequence[Node]) -> str | Sequence[str] | Mapping[str, str]:
         """Returns the command that starts a node's program. By default, this is the command of the image.
@@ -83,9 +146,76 @@ class Database(Deployment, Behavior, Administration, Declaration):
         If there is no leader after a few seconds, it is called anyway, because it may have to form the cluster.
         """
 
-    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        """Returns what each checker must judge (`sunder docs checkers`). By default, this follows from `guarantees`.
+    def problems(self) -> Iterator[str]:
+        """Yields the reasons why the database cannot run `self.test`. Each of them should say what to do."""
+        yield from ()
 
-        Nodes, logs and availability are always judged.
-        """
-        return guarantees.derive(self, workload)
+    def __init_subclass__(cls) -> None:
+        declared = {**Choices.of(cls).declared, **options.collect_options(cls)}
+        cls._choices = Choices(declared=declared)
+        parts = _find_parts(cls)
+        own = (*declared, *(each.attribute for each in find_operations(cls, of_client=False).values()))
+        elsewhere = {name: advice for name, advice in ELSEWHERE.items() if name not in parts}
+        check_attributes(cls, Database, own=(*own, *parts), elsewhere=elsewhere)
+        if "name" not in vars(cls):
+            cls.name = cls.__name__.lower()
+        if declaration.has_program(cls) and not (cls.data or cls.image or cls.compose):
+            cls.data = declaration.DIRECTORY
+
+    def __init__(self, **chosen: Any) -> None:
+        """Raises UsageError if an option is unknown, or has an impossible value."""
+        if misplaced := _find_parts(self.client):
+            raise UsageError(f"sunder never reads `{misplaced[0]}` in a client: move it to a sunder.Database")
+        known, choices = declaration.list_options(type(self)), Choices.of(self)
+        values = options.read(known, chosen, f"option of {self.name}")
+        choices.chosen = {name: value for name, value in values.items() if value != known[name].default}
+        vars(self).update((name, v) for name, v in choices.chosen.items() if name in choices.declared)
+        vars(Releases.of(self)).update((n, v) for n, v in choices.chosen.items() if n in RELEASE_OPTIONS)
+        if own := declaration.list_client_options(self):
+            # Keep the name of the client's module, because it shows whether an error comes from the client's code.
+            vars(self)["client"] = type(
+                "Client", (self.client,), {**own, "__module__": self.client.__module__}
+            )
+        vars(self)["port"] = self.port or self.client.port
+
+    def __repr__(self) -> str:
+        chosen = (f"{name}={value!r}" for name, value in Choices.of(self).chosen.items())
+        return f"{type(self).__name__}({', '.join(chosen)})"
+
+    def __copy__(self) -> Self:
+        other = object.__new__(type(self))
+        parts: dict[type, Part] = {topic: copy(each) for topic, each in vars(self).get(PARTS, {}).items()}
+        for each in parts.values():
+            each.database = other
+        vars(other).update(vars(self), **{PARTS: parts})
+        return other
+
+    if not TYPE_CHECKING:  # type checkers would accept every attribute
+
+        def __getattr__(self, name):
+            if name in ELSEWHERE:
+                raise AttributeError(f"sunder.Database has no `{name}`: {ELSEWHERE[name]}")
+            return object.__getattribute__(self, name)  # raises the usual error
+
+        def __setattr__(self, name, value):
+            if isinstance(value, Part):
+                raise UsageError(
+                    f"sunder never reads `self.{name}`: assign it in the class {type(self).__name__}"
+                )
+            if name in ELSEWHERE:
+                raise UsageError(f"sunder never reads `self.{name}`: {ELSEWHERE[name]}")
+            object.__setattr__(self, name, value)
+
+
+def _find_parts(kind: type) -> list[str]:
+    """Returns the attributes of a class that are parts. Raises UsageError for a part that sunder would overlook."""
+    members = {name: each for owner in reversed(kind.__mro__) for name, each in vars(owner).items()}
+    topics = {each.__name__.lower() for each in TOPICS} if issubclass(kind, Database) else set[str]()
+    for name, each in members.items():
+        if (isinstance(each, type) and issubclass(each, Part)) or (
+            name in topics and isinstance(each, property)
+        ):
+            raise UsageError(
+                f"`{name}` of {kind.__name__} must be an object: derive a class, and write `{name} = Name()`"
+            )
+    return [name for name, each in members.items() if isinstance(each, Part)]

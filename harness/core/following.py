@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from sunder.checkers.obligations import checker_of, waiver_of
 from sunder.checkers.registry import find_checker
 from sunder.harness.core import guarantees
+from sunder.harness.core.guarantees import Checks
 from sunder.harness.judging.resource_limits import free_bytes
 from sunder.harness.judging.verdicts import prepare_header
 from sunder.history.op import BACKUP, Header
@@ -55,7 +56,7 @@ def _list_checkers(test: Test) -> list[str]:
         workload=test.workload.name,
         system=test.database.name,
         guarantees=guarantees.collect(test.database, test.workload),
-        waived=dict(test.database.waived),
+        waived=dict(Checks.of(test.database).waived),
     )
     header = prepare_header(header, test.checker_names, test.waive)
     counted = [name for name in header.obligations if waiver_of(name, header.waived) is None]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -21,8 +21,11 @@ from sunder.checkers.models import MODELS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common.errors import duration_seconds
+from sunder.harness.core import declaration
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method, takes
+from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.parts import Diagnostics, Part, Replication, Tolerance
 from sunder.harness.core.properties import properties_of
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.workloads import API, TEMPLATE
@@ -57,13 +60,29 @@ SYNONYMS = {
 }
 
 
+class Checks(Part):
+    """Which checkers judge the database, and which obligations do not count."""
+
+    waived: Mapping[str, str] = {}
+    """Obligations that shall not count, each with the reason. The console and the report list them."""
+
+    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
+        """Returns what each checker must judge (`sunder docs checkers`). By default, this follows from `guarantees`.
+
+        Nodes, logs and availability are always judged.
+        """
+        return derive(self.database, workload)
+
+
 def collect(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
-    declared, test = database.guarantees_by_checker(workload), database.test
+    declared, test = Checks.of(database).guarantees_by_checker(workload), database.test
     if workload.name == TEMPLATE.name:  # sunder has no clients of its own
         return declared | of_nodes(database, test.families)
     always = {"availability": True, **of_nodes(database, test.families)}
-    if database.read_every_node or not (test.world.simulated or database.defines("inspector")):
+    if Replication.of(database).read_every_node or not (
+        test.world.simulated or Diagnostics.of(database).inspector is not Inspector
+    ):
         always["formation"] = True
     if compares_digests(database):
         always["digests"] = {"seconds_max": test.recovery_time_seconds}
@@ -80,14 +99,13 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
             | {"availability": True}
         )
     found: dict[str, Any] = {
-        "availability": database.client_type().load is None
-        or {"operations": _list_needed_operations(workload)},
+        "availability": database.client.load is None or {"operations": _list_needed_operations(workload)},
         "formation": True,
         **of_nodes(database, database.test.families),
     }
-    found |= _convergence(database, workload, guaranteed=database.replicas_agree)
+    found |= _convergence(database, workload, guaranteed=Replication.of(database).replicas_agree)
     kinds: dict[str, dict[str, str]] = {}
-    for name, each in properties_of(database.client_type()).items():
+    for name, each in properties_of(database.client).items():
         kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
@@ -95,18 +113,20 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
         return found | {"api": describe_api(database, one_node=_uses_one_node(database))}
     if workload.name in MODELS:
         return found | {"linearizability": {"model": workload.name}}
-    if workload.name in REGISTERS and not isinstance(database.levels().get(workload.name), dict | bool):
+    if workload.name in REGISTERS and not isinstance(
+        declaration.list_levels(database).get(workload.name), dict | bool
+    ):
         return found | _register(database, workload)
     checker = CHECKER_OF.get(workload.name, workload.checkers[0])
     found[checker] = _build_guarantee(database, workload, checker)
-    if workload.name == "set" and database.levels().keys().isdisjoint({"set", "register"}):
+    if workload.name == "set" and declaration.list_levels(database).keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
 
 
 def describe_api(database: Database, *, one_node: bool = False) -> dict[str, Any]:
     """Returns the guarantee for the checker `api`. Raises ValueError if the marked methods cannot show anything."""
-    marked = find_signatures(database.client_type())
+    marked = find_signatures(database.client)
     reads = tuple(each.name for each in marked if each.reads)
     if not reads:
         raise ValueError("mark a method that returns the data with `@sunder.operation(reads=True)`")
@@ -119,12 +139,11 @@ def describe_api(database: Database, *, one_node: bool = False) -> dict[str, Any
 def _uses_one_node(database: Database) -> bool:
     """Whether each case of the workload `api` must stay on one node. Raises ValueError if the class does not say so."""
     levels, choice = (
-        database.levels(),
+        declaration.list_levels(database),
         'write `guarantees = {"api": "linearizable"}`, or "one node" to keep each case on one node',
     )
     is_weak = (
-        takes(database.client_type(), "write", "context")
-        or levels.get("register", "linearizable") != "linearizable"
+        takes(database.client, "write", "context") or levels.get("register", "linearizable") != "linearizable"
     )
     if "api" not in levels and is_weak and database.test.world.nodes > 1:
         raise ValueError(
@@ -146,7 +165,7 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
     alike = {*families, *(CRASH_AT_POINT.values() if "point" in families else ())}
     parameters = CrashGuarantee(
-        expected=tuple(each for each in database.expected_exits if each.fault in alike),
+        expected=tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
     return {"logs": True, "crashes": msgspec.to_builtins(parameters) or True}
@@ -154,14 +173,14 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
 
 def problem_of_exits(database: Database) -> str:
     """Says what is wrong with the exits that a user's class expects, or returns ""."""
-    example = '`expected_exits = (sunder.ExpectedExit("disk-full", "No space left"),)`'
-    if hasattr(database, "exits_by_design"):
-        return f"`exits_by_design` no longer excuses exits: name the fault and the log's text in {database.name}, such as {example}"
+    example = '`expected_exits=(sunder.ExpectedExit("disk-full", "No space left"),)`'
     try:
-        checked = msgspec.convert(msgspec.to_builtins(database.expected_exits), tuple[ExpectedExit, ...])
+        checked = msgspec.convert(
+            msgspec.to_builtins(Tolerance.of(database).expected_exits), tuple[ExpectedExit, ...]
+        )
     except (msgspec.ValidationError, TypeError):
         checked = None
-    if checked != database.expected_exits:
+    if checked != Tolerance.of(database).expected_exits:
         needs = "a fault, a text of at least 4 characters, and at most 120 `after_seconds`"
         return f"each expected exit of {database.name} needs {needs}: write {example}"
     return ""
@@ -169,13 +188,13 @@ def problem_of_exits(database: Database) -> str:
 
 def compares_replicas(database: Database, workload: Workload) -> bool:
     """Whether all keys are read through every node after the heal, until the replicas agree."""
-    parts = parts_of(workload) if database.read_every_node else ()
+    parts = parts_of(workload) if Replication.of(database).read_every_node else ()
     return any(part.name not in MODELS and part.final_f in WHOLE_READS for part in parts)
 
 
 def compares_digests(database: Database) -> bool:
     """Whether the members are compared by the client's method `digest` after the recovery."""
-    return has_method(database.client_type(), "digest") and database.test.world.nodes > 1
+    return has_method(database.client, "digest") and database.test.world.nodes > 1
 
 
 def _convergence(
@@ -191,8 +210,8 @@ def _convergence(
 
 def _register(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the guarantees of a register. Raises ValueError if its guarantee is not valid."""
-    siblings = takes(database.client_type(), "write", "context")
-    given = database.levels().get(workload.name, "eventual" if siblings else "linearizable")
+    siblings = takes(database.client, "write", "context")
+    given = declaration.list_levels(database).get(workload.name, "eventual" if siblings else "linearizable")
     levels, seconds_max = register_levels(given)
     if siblings and workload.name != "register":
         raise ValueError("`write` takes a context, so the database keeps siblings: use --workload register")
@@ -201,7 +220,7 @@ def _register(database: Database, workload: Workload) -> dict[str, Any]:
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
             "guarantee `eventual`, and perhaps `session`"
         )
-    converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
+    converges = Replication.of(database).replicas_agree or bool(levels & {"converges", "eventual"})
     found = _convergence(database, workload, guaranteed=converges, seconds_max=seconds_max)
     if levels & {"regular", "linearizable"}:
         found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
@@ -254,18 +273,18 @@ def _build_guarantee(database: Database, workload: Workload, checker: str) -> An
     # If the user has declared no guarantee, reads of counters and banks may be stale, but one order of all operations
     # must explain all results.
     usual = "ordered-sequential" if checker in ("counter", "bank") else True
-    given = database.levels().get(workload.name, usual)
+    given = declaration.list_levels(database).get(workload.name, usual)
     named: dict[str, Any] = {"linearizable": True, "fifo": {"order": "fifo"}}
     if CHECKERS[checker].levels[1:]:
         named |= {level: {"consistency": level} for level in CONSISTENCY_LEVELS}
     parameters = named.get(given, given) if isinstance(given, str) else given
     levels = {"transactions": tuple(LEVELS), "queue": ("fifo",)}.get(checker, ("linearizable",))
-    if database.lacks_guarantee(workload.name):
+    if declaration.lacks_guarantee(database, workload.name):
         level = f'add `guarantees = {{"{workload.name}": LEVEL}}` to a class derived from sunder.Database'
         raise ValueError(f"{level}, with one of {', '.join(levels)}")
     if parameters is False:
         raise ValueError(
-            f'False would judge nothing; to leave it out, add `waived = {{"{checker}": REASON}}`'
+            f'False would judge nothing; to leave it out, add `checks = sunder.Checks(waived={{"{checker}": REASON}})`'
         )
     if isinstance(parameters, dict) and isinstance(usual, str):
         # Other parameters must not weaken the usual level.

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.core.following import is_long
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Replication
 from sunder.history.generator import NEVER, SECOND, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
 from sunder.workloads.keys import Lifetime, generation_of, list_keys, retire_keys
@@ -69,9 +71,9 @@ def _hides_lost_writes(test: Test, workload: Workload) -> bool:
 
     This includes runs with backups, because clients overwrite the keys that a restore has lost.
     """
-    if not test.database.read_every_node or "put" not in workload.operations:
+    if not Replication.of(test.database).read_every_node or "put" not in workload.operations:
         return False
-    judged = (*test.database.guarantees_by_checker(test.workload), *test.checker_names)
+    judged = (*Checks.of(test.database).guarantees_by_checker(test.workload), *test.checker_names)
     return BACKUP in test.families or "lost_writes" in judged
 
 

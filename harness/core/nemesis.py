@@ -18,6 +18,7 @@ from sunder.harness.core.cluster.administrator import Administrator
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.parts import Membership, Replication
 from sunder.harness.core.plan import Budget
 from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
@@ -234,7 +235,7 @@ class Nemesis:
             case SettleRing():
                 return await self._unfinished.settle(fault)
             case Join() | Leave() | Replace():
-                return await self._cluster.database.change_members(self._cluster, fault)
+                return await Membership.of(self._cluster.database).change_members(self._cluster, fault)
             case Custom() if fault.family == MAINTENANCE:
                 return await self.administrator.begin(fault)
             case Custom():
@@ -312,7 +313,7 @@ class Nemesis:
 
     async def _quiesce(self) -> Evidence:
         """Heals everything and waits until all replicas agree. Restarts nodes with damaged disks, to find the damage."""
-        if not self._cluster.database.converges:
+        if not Replication.of(self._cluster.database).converges:
             raise Unsupported("this database cannot show whether its replicas agree")
         injected_ns = self._world.now_ns()
         await self.heal_all()

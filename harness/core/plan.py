@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Iterator
 
 from sunder.harness.common.draws import Draws
+from sunder.harness.core import declaration
+from sunder.harness.core.parts import Replication, Tolerance
 from sunder.harness.core.test import Test
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
@@ -32,27 +34,27 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         return creeping(names, test.time_ns, interval_ns, draw)
     destructive = bool(set(DESTRUCTIVE) & set(test.families))
     # If every node stores every key, aiming faults at the replicas of a key makes no difference.
-    is_sharded = database.replicas is not None and database.replicas < test.world.nodes
-    unprotected = tuple(name for name in names if name not in database.protected)
+    is_sharded = (Replication.of(database).replicas or test.world.nodes) < test.world.nodes
+    unprotected = tuple(name for name in names if name not in Tolerance.of(database).protected)
     scope = Scope(
         nodes=names,
-        protected=database.protected,
+        protected=Tolerance.of(database).protected,
         spares=spares,
         supporting=test.supporting_nodes,
         clients=test.concurrency,
         # The first seed chooses these nodes, so that they stay the same if the run continues with another seed.
         destructible=None
         if test.unrestricted
-        else lambda part: budget(unprotected, database.copies_min, Draws(test.seed), part),
+        else lambda part: budget(unprotected, Replication.of(database).copies_min, Draws(test.seed), part),
         # Replacing a node destroys its data, so do not combine it with other destructive faults.
-        replaces=database.copies_min > 1 and not destructive,
-        rejoins=database.defines("join"),
-        leader=database.knows_leader(),
+        replaces=Replication.of(database).copies_min > 1 and not destructive,
+        rejoins=declaration.can_rejoin(database),
+        leader=declaration.knows_leader(database),
         # Real nodes may not serve before the others are back, and a deterministic world waits for each restart.
         staggers=test.world.simulated or not test.world.deterministic,
         keys=tuple(test.workload.keys(test.workload_options)) if is_sharded else (),
     )
-    in_parts = destructive and not test.unrestricted and database.converges
+    in_parts = destructive and not test.unrestricted and Replication.of(database).converges
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
     families = tuple(family for family in test.families if family != MAINTENANCE)
     planned = scheme(
@@ -74,7 +76,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
 
 def list_targets(test: Test) -> dict[str, str]:
     """Returns the maintenance operations that are possible in a test, each with its target."""
-    declared, has_followers = test.database.list_maintenance().items(), len(test.nodes) > 1
+    declared, has_followers = declaration.list_maintenance(test.database).items(), len(test.nodes) > 1
     return {name: each.target for name, each in declared if has_followers or each.target != FOLLOWER}
 
 
@@ -112,7 +114,9 @@ class Budget:
 
     @classmethod
     def of(cls, test: Test) -> "Budget":
-        return cls(None if test.unrestricted or test.creeping_rot else test.database.copies_min - 1)
+        return cls(
+            None if test.unrestricted or test.creeping_rot else Replication.of(test.database).copies_min - 1
+        )
 
     def refusal(self, fault: Action) -> str:
         """Returns an error message if the fault could destroy too many copies of the data.

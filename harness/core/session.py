@@ -19,10 +19,12 @@ from sunder.harness.core import guarantees, samples
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import CUSTOM_FAULTS
+from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.alarms import record_alarms
 from sunder.harness.core.nemesis import Nemesis
+from sunder.harness.core.parts import Diagnostics, Replication
 from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
@@ -220,7 +222,7 @@ def open_session(
     if follower is not None:
         follower.begin()
     world.report_to(recorder)
-    inspector = cluster.database.inspector(cluster, recorder)
+    inspector = Diagnostics.of(cluster.database).inspector(cluster, recorder)
     return Session(
         test=test,
         cluster=cluster,
@@ -248,7 +250,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         restarts_nodes=test.world.restarts_nodes,
         system=test.database.name,
         # If clients prove that the cluster has formed, the final reads go through every node instead of asking a quorum.
-        has_quorums=test.database.replicas is not None and "formation" not in guaranteed,
+        has_quorums=Replication.of(test.database).replicas is not None and "formation" not in guaranteed,
         workload=test.workload.name,
         seed=test.seed,
         nodes=(*nodes, *test.supporting_nodes),
@@ -260,7 +262,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         families=tuple(supports),
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=dict(test.config),
-        waived=dict(test.database.waived),
+        waived=dict(Checks.of(test.database).waived),
     )
     return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)
 

@@ -10,9 +10,12 @@ from typing import Any, cast
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.registry import check_all
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.declaration import methods_of
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Timing
 from sunder.harness.core.world import Tell
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
@@ -48,8 +51,8 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
     node = leader or world.nodes[0]  # other nodes may refuse writes
     working: list[str] = []
     suffix, wrong = cluster.suffix, False
-    for name in system.workloads:
-        if system.lacks_guarantee(name):
+    for name in declaration.list_workloads(system):
+        if declaration.lacks_guarantee(system, name):
             continue
         began = time.monotonic()
         workload = WORKLOADS[name]
@@ -61,7 +64,10 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
                 continue
             connection = cluster.open_connection(name, node, "0")
             await perform(
-                connection, workload, cluster.test.workload_options, system.guarantees_by_checker(workload)
+                connection,
+                workload,
+                cluster.test.workload_options,
+                Checks.of(system).guarantees_by_checker(workload),
             )
             if name == "lock":
                 other = cluster.open_connection(name, node, "1")
@@ -91,7 +97,9 @@ async def _forms_again(tell: Tell, cluster: Cluster, began: float) -> bool:
     formation, system = cluster.formation, cluster.database
     formed, had_markers = await formation.prove(), bool(formation.first and formation.first.saw)
     while had_markers and formed.unmarked:
-        if time.monotonic() > began + max(system.restart_seconds, system.last_read_seconds):
+        if time.monotonic() > began + max(
+            Timing.of(system).restart_seconds, Timing.of(system).last_read_seconds
+        ):
             tell(False, f"after the restart, no write succeeds: {formed.unmarked}")
             return False
         await asyncio.sleep(1)
@@ -152,7 +160,7 @@ async def try_operations(cluster: Cluster, node: str) -> str:
     test = replace(cluster.test, workload=API)
     if problem := next(iter(test.database.problems()), None):
         return f"not tried, because {problem}"
-    test.database.guarantees_by_checker(API)
+    Checks.of(test.database).guarantees_by_checker(API)
     signatures, answered, errors = test.workload_options.signatures, set[str](), dict[str, str]()
     with closing(cluster.open_caller(node, "try")) as caller:
         for number in range(CASES_PER_OPERATION * len(signatures)):

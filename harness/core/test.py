@@ -12,10 +12,12 @@ from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core import declaration
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
+from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.world import World
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.base import Family
@@ -131,7 +133,7 @@ class Test:
                     raise UsageError(f"{name} has {what}, but needs an object: see `help(sunder.Test)`")
         if cast("Any", self.rate) == "max":
             object.__setattr__(self, "rate", math.inf)
-        object.__setattr__(self, "database", self.database.bind(self))
+        object.__setattr__(self, "database", declaration.bind(self.database, self))
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -169,8 +171,8 @@ class Test:
     @property
     def workload_options(self) -> Options:
         """What the workload needs to know about this test."""
-        replicas = self.database.replicas or self.world.nodes
-        client = self.database.client_type()
+        replicas = Replication.of(self.database).replicas or self.world.nodes
+        client = self.database.client
         streams = has_method(client, "stream")
         return Options(
             keys=self.keys,
@@ -204,7 +206,9 @@ class Test:
     @property
     def interval_ns(self) -> int:
         """The mean time between bursts of faults. Even a short run in rounds gets a few bursts."""
-        interval_ns = int((self.nemesis_interval_seconds or self.database.nemesis_interval_seconds) * 1e9)
+        interval_ns = int(
+            (self.nemesis_interval_seconds or Timing.of(self.database).nemesis_interval_seconds) * 1e9
+        )
         return min(interval_ns, self.time_ns // 2) if self.has_own_rounds else interval_ns
 
     @property

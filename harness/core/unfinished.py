@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.parts import Membership
 from sunder.harness.core.world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
@@ -94,7 +95,10 @@ class Unfinished:
         if self._changing:
             return self._continues(self._world.now_ns())
         await self.await_nodes(self._world.now_ns() + SETTLE_NS_MAX)
-        changes, until_ns = self._cluster.database.change_members(self._cluster, fault), self._patience_ns()
+        changes, until_ns = (
+            Membership.of(self._cluster.database).change_members(self._cluster, fault),
+            self._patience_ns(),
+        )
         if until_ns == NEVER:
             return self._note_changes(await changes)
         injected_ns = self._world.now_ns()

@@ -5,10 +5,12 @@ from collections.abc import Iterator
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
-from sunder.harness.core import following, guarantees
+from sunder.harness.core import declaration, following, guarantees
 from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES, NEEDED
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Backups, Deployment, Replication, Tolerance
 from sunder.harness.core.plan import list_targets
 from sunder.harness.core.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
@@ -41,17 +43,19 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
     if isinstance(workload, Several) and API.name in (part.name for part in workload.parts):
         yield "the workload api needs a run of its own: leave out the other workloads"
-    if workload.name == API.name and API.name not in database.workloads:
+    if workload.name == API.name and API.name not in declaration.list_workloads(database):
         yield f"the client of {database.name} marks no operations: add `@sunder.operation` to its methods (see `sunder docs api-workload`)"
-    if workload.name == API.name and (BACKUP in test.families or database.client_type().load is not None):
+    if workload.name == API.name and (BACKUP in test.families or database.client.load is not None):
         yield "the workload api chooses its own calls, and no restore may undo them: leave out backup, and the client's `load`"
-    if TEMPLATE.name in (part.name for part in parts_of(workload)) and database.workloads != (workload.name,):
+    if TEMPLATE.name in (part.name for part in parts_of(workload)) and declaration.list_workloads(
+        database
+    ) != (workload.name,):
         yield "the workload template runs the commands of an Antithesis test template: add --system antithesis"
     # A database that keeps siblings can run every workload that only reads and writes keys.
-    keeps_siblings = takes(database.client_type(), "write", "context")
-    is_listed = {part.name for part in parts_of(workload)} <= {*database.workloads}
+    keeps_siblings = takes(database.client, "write", "context")
+    is_listed = {part.name for part in parts_of(workload)} <= {*declaration.list_workloads(database)}
     if not is_listed and (isinstance(workload, PassThrough) or not keeps_siblings):
-        yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(database.workloads)}"
+        yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(declaration.list_workloads(database))}"
     if test.hold_seconds and not isinstance(workload, PassThrough):
         yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
 
@@ -62,29 +66,22 @@ def _of_class(test: Test) -> Iterator[str]:
     if problem := guarantees.problem_of_exits(database):
         yield problem
     for kind, names, known in (
-        ("workload", database.levels(), WORKLOADS),
-        ("fault", database.excluded_faults, FAMILIES),
-        ("fault", database.survives, DAMAGES),
-        ("fault", [each.fault for each in database.expected_exits], FAMILY),
+        ("workload", declaration.list_levels(database), WORKLOADS),
+        ("fault", Tolerance.of(database).excluded_faults, FAMILIES),
+        ("fault", Tolerance.of(database).survives, DAMAGES),
+        ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),
     ):
         yield from (
             f"{name} names an {refuse_unknown(kind, each, known)}" for each in names if each not in known
         )
-    if database.start_order not in START_ORDERS:
-        yield f"{name} has an {refuse_unknown('start_order', database.start_order, START_ORDERS)}"
-    if not (database.standbys_serve or has_leader(database.client_type())):
-        yield "with `standbys_serve = False`, sunder must know the leader: add a method `leader` to the client"
-    declares, translates = (
-        _find_owner(type(database), each) for each in ("guarantees", "guarantees_by_checker")
-    )
-    if (
-        database.guarantees
-        and database.defines("guarantees_by_checker")
-        and not issubclass(translates, declares)
-    ):
-        yield f"{name} has `guarantees`, but {translates.__name__} does not read them: write `guarantees_by_checker` instead"
+    if Deployment.of(database).start_order not in START_ORDERS:
+        yield f"{name} has an {refuse_unknown('start_order', Deployment.of(database).start_order, START_ORDERS)}"
+    if not (Replication.of(database).standbys_serve or has_leader(database.client)):
+        yield "with `standbys_serve=False`, sunder must know the leader: add a method `leader` to the client"
+    if database.guarantees and (base := _find_base_with_own_checks(type(database))):
+        yield f"{name} has `guarantees`, but {base.__name__} does not read them: write `guarantees_by_checker` of `sunder.Checks` instead"
     try:
-        declared = database.guarantees_by_checker(test.workload)
+        declared = Checks.of(database).guarantees_by_checker(test.workload)
     except ValueError as problem:
         yield f"what {name} guarantees for {test.workload.name} is not clear: {problem}"
         return
@@ -96,26 +93,31 @@ def _of_class(test: Test) -> Iterator[str]:
         )
 
 
-def _find_owner(kind: type, attribute: str) -> type:
-    """Returns the class from which another one has inherited an attribute."""
-    return next(each for each in kind.__mro__ if attribute in vars(each))
+def _find_base_with_own_checks(kind: type) -> type | None:
+    """Returns the class that has replaced `guarantees_by_checker`, if only a class derived from it has set `guarantees`."""
+    declares = next(each for each in kind.__mro__ if "guarantees" in vars(each))
+    for owner in kind.__mro__:
+        checks = (each for each in vars(owner).values() if isinstance(each, Checks))
+        if any(declaration.defines(each, "guarantees_by_checker") for each in checks):
+            return None if issubclass(owner, declares) else owner
+    return None
 
 
 def _of_faults(test: Test) -> Iterator[str]:
     database, world, families = test.database, test.world, set(test.families)
-    refused = database.refused_faults()
+    refused = declaration.list_refused_faults(database)
     if excluded := [f"{family} ({refused[family]})" for family in test.needed_families if family in refused]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
-    if BACKUP in families and not database.defines("restore"):
-        yield f"{database.name} does not say how to restore a backup: add `back_up` and `restore` to its class, or leave out backup"
+    if BACKUP in families and not declaration.defines(Backups.of(database), "restore"):
+        yield f"{database.name} does not say how to restore a backup: add a `sunder.Backups` to its class, or leave out backup"
     if MAINTENANCE in families and not list_targets(test):
         yield f"{database.name} declares no maintenance for these nodes: mark a method with `@sunder.maintenance`, or leave out maintenance"
-    if MAINTENANCE in families and not database.knows_leader():
-        for name in [name for name, each in database.list_maintenance().items() if each.target]:
+    if MAINTENANCE in families and not declaration.knows_leader(database):
+        for name in [name for name, each in declaration.list_maintenance(database).items() if each.target]:
             yield f"the maintenance operation {name} needs to know the leader: add a method `leader` to the client"
-    if {BACKUP, "membership"} <= families and not database.defines("join"):
+    if {BACKUP, "membership"} <= families and not declaration.can_rejoin(database):
         yield "a backup cannot be restored after spare nodes have joined: remove `backup` or `membership`"
-    if world.finds_running_nodes(database) or not database.isolated:
+    if world.finds_running_nodes(database) or not Deployment.of(database).isolated:
         for name in [family for family in test.families if family in CUSTOM_FAULTS]:
             if name == BACKUP:
                 yield "sunder restores backups only on nodes that it starts: leave out backup"
@@ -126,10 +128,10 @@ def _of_faults(test: Test) -> Iterator[str]:
                 )
     if world.nodes == 1 and {"partition", "network"} & families:
         yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
-    if "membership" in families and database.defines("join") and world.nodes == 1:
+    if "membership" in families and declaration.can_rejoin(database) and world.nodes == 1:
         yield "the only node cannot leave its cluster: add nodes, or leave membership out of --nemesis"
     if "membership" in families and not (
-        database.defines("join") or world.spares or world.nodes > MEMBERS_MIN
+        declaration.can_rejoin(database) or world.spares or world.nodes > MEMBERS_MIN
     ):
         yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
     if test.script is not None and (test.swarm or test.creeping_rot):
@@ -146,7 +148,9 @@ def _of_limits(test: Test) -> Iterator[str]:
         if name not in (*test.world.measures, "latency"):
             what = f"the {RESOURCES[name].title} of a node {test.world.where}"
             yield f"{what} cannot be measured: leave out --{name}-max, or use --world docker"
-    if test.preload_mb and not all(hasattr(database.client_type(), f) for f in NEEDED["register"]):
+    if test.preload_mb and not all(hasattr(database.client, f) for f in NEEDED["register"]):
         yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
-    if test.convergence_max_seconds and "convergence" not in database.guarantees_by_checker(test.workload):
+    if test.convergence_max_seconds and "convergence" not in Checks.of(database).guarantees_by_checker(
+        test.workload
+    ):
         yield f"the workload {test.workload.name} has no read with which replicas could be compared: leave out --convergence-max"

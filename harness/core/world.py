@@ -357,7 +357,7 @@ class NodeControl(Protocol):
         ...
 
     async def prepare_to_join(self, addresses: Mapping[str, str], number: int) -> None:
-        """Makes `launch` start the program of a new member. `number` becomes `Database.joins`."""
+        """Makes `launch` start the program of a new member. `number` becomes `Membership.joins`."""
         ...
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:

@@ -29,8 +29,11 @@ class Service(sunder.Database):
 
     packages = ("tinyproxy-bin",)
     port = 8888
-    excluded_faults = dict.fromkeys(
-        ("kill", "stop", "pause", "throttle", "clock", "power", "disk-full", "slow-disk", "point"), OWN_NODES
+    tolerance = sunder.Tolerance(
+        excluded_faults=dict.fromkeys(
+            ("kill", "stop", "pause", "throttle", "clock", "power", "disk-full", "slow-disk", "point"),
+            OWN_NODES,
+        ),
     )
     emulator = ""
     """The command that starts the emulator in FOLDER."""
@@ -39,9 +42,9 @@ class Service(sunder.Database):
 
     def __init__(self, **options):
         super().__init__(**options)
-        service = self.client_options.get("service", self.client_type().service)
-        self.emulated = self.isolated = service == "emulator"
-        self.software = {self.name: service}  # the nodes are only proxies
+        service = self.client.service
+        self.emulated = sunder.Deployment.of(self).isolated = service == "emulator"
+        sunder.Releases.of(self).software = {self.name: service}  # the nodes are only proxies
 
     def emulator_folder(self):
         """Returns the folder on this machine that contains the emulator, or None if the emulator is missing."""

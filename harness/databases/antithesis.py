@@ -6,12 +6,25 @@ import sunder
 from sunder.harness.core.services import list_services
 
 
-class Antithesis(sunder.Database):
-    client = sunder.Client
+class Client(sunder.Client):
     workloads = ("template",)
-    read_every_node = False
-    nemesis_interval_seconds = 2.0  # many drivers run only for seconds
-    excluded_faults = {"client": "its clients are commands in containers: give their service the role node"}
+
+
+class AntithesisChecks(sunder.Checks):
+    def guarantees_by_checker(self, workload):
+        return {"commands": True}
+
+
+class Antithesis(sunder.Database):
+    client = Client
+    replication = sunder.Replication(read_every_node=False)
+    timing = sunder.Timing(nemesis_interval_seconds=2.0)  # many drivers run only for seconds
+    tolerance = sunder.Tolerance(
+        excluded_faults={
+            "client": "its clients are commands in containers: give their service the role node"
+        },
+    )
+    checks = AntithesisChecks()
     template = sunder.option("test template to run; by default, the seed chooses one", "")
     command_seconds = sunder.option("how long to wait for a command before and after the faults", 300.0)
     is_set_up = False
@@ -23,6 +36,3 @@ class Antithesis(sunder.Database):
             await asyncio.sleep(0.5)
             raise LookupError("no container has reported `setup_complete` yet")
         return True
-
-    def guarantees_by_checker(self, workload):
-        return {"commands": True}

@@ -23,12 +23,34 @@ MANAGEMENT = " ".join(
 """The options with which Cassandra accepts the commands of `nodetool`."""
 
 
+class CassandraMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        try:
+            tool(cluster, node, "decommission", "--force")
+        except RuntimeError:  # the node is dead
+            remove(cluster, node)
+
+    def join(self, cluster, node):
+        # A new node copies each value from only one of the others, so all of them must have the latest values.
+        tool(cluster, cluster.members[0], "repair", "--full", "sunder")
+
+    def members(self, cluster):
+        client = cluster.connect()
+        peers = client.session.execute("SELECT peer FROM system.peers")
+        return [client.address, *(str(address) for [address] in peers)]
+
+
 class Cassandra(sunder.Database):
     packages = ("org.apache.cassandra:cassandra-all:5.0.9",)
     port = 9042
-    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
-    nemesis_interval_seconds = 20.0  # Cassandra's nodes start slowly
-    restart_seconds = 120.0
+    tolerance = sunder.Tolerance(
+        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+    )
+    timing = sunder.Timing(
+        nemesis_interval_seconds=20.0,  # Cassandra's nodes start slowly
+        restart_seconds=120.0,
+    )
+    membership = CassandraMembership()
     segment_mb = sunder.option("size of a segment of the commit log", 32, varies=(1,))
     flush_ms = sunder.option(
         "time after which a table is written to a file; 0 means never", 0, varies=(1000,)
@@ -52,7 +74,7 @@ class Cassandra(sunder.Database):
         own = f"listen_address: {node.address}\nrpc_address: {node.address}\n"
         own += f"commitlog_segment_size: {self.segment_mb}MiB\n"
         # A node that joins chooses its own token, and copies the data of the others.
-        own += "" if self.joins else f"initial_token: '{token}'\nauto_bootstrap: false\n"
+        own += "" if self.membership.joins else f"initial_token: '{token}'\nauto_bootstrap: false\n"
         return {"cassandra.yaml": f"{SETTINGS}{own}seed_provider: [{{{seeds}}}]\n"}
 
     @sunder.maintenance
@@ -62,21 +84,6 @@ class Cassandra(sunder.Database):
     @sunder.maintenance
     def compact(self, cluster, node):
         tool(cluster, node, "compact", "sunder")
-
-    def leave(self, cluster, node):
-        try:
-            tool(cluster, node, "decommission", "--force")
-        except RuntimeError:  # the node is dead
-            remove(cluster, node)
-
-    def join(self, cluster, node):
-        # A new node copies each value from only one of the others, so all of them must have the latest values.
-        tool(cluster, cluster.members[0], "repair", "--full", "sunder")
-
-    def members(self, cluster):
-        client = cluster.connect()
-        peers = client.session.execute("SELECT peer FROM system.peers")
-        return [client.address, *(str(address) for [address] in peers)]
 
     def set_up(self, cluster):
         ask = partial(cluster.connect().session.execute, timeout=60)  # schema changes can be slow

@@ -43,15 +43,56 @@ SETTLE_SECONDS = 0.5
 """How long a single watch waits for changes of a deleted key, before it trusts a progress notification."""
 
 
+class EtcdMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        client = cluster.connect()
+        for each in list_members(client):
+            if each.get("name") == node.name:
+                client.ask("cluster/member/remove", {"ID": each["ID"]})
+
+    def join(self, cluster, node):
+        client, urls = cluster.connect(), [f"http://{node.address}:2380"]
+        if urls not in [each["peerURLs"] for each in list_members(client)]:
+            client.ask("cluster/member/add", {"peerURLs": urls})
+
+    def members(self, cluster):
+        # A member has no name until it starts.
+        return [each.get("name") for each in list_members(cluster.connect())]
+
+
+class EtcdBackups(sunder.Backups):
+    def back_up(self, cluster):
+        client = cluster.connect()
+        client.ask("kv/range", {"key": "AA=="})  # after this read, the node has every earlier write
+        return download_snapshot(client)
+
+    def restore(self, cluster, backup):
+        for node in cluster.nodes:
+            cluster.stop(node)
+        members = ",".join(f"{each.name}=http://{each.address}:2380" for each in cluster.nodes)
+        for node in cluster.nodes:
+            cluster.write(node, "/tmp/backup", backup)
+            cluster.run(node, "rm", "-rf", f"{self.database.data}/etcd")
+            own = f"--name {node.name} --initial-advertise-peer-urls http://{node.address}:2380"
+            restore = f"etcdctl snapshot restore /tmp/backup --data-dir {self.database.data}/etcd --initial-cluster {members} {own}"
+            cluster.run(node, "env", "ETCDCTL_API=3", *restore.split())
+        for node in cluster.nodes:
+            cluster.start(node)
+
+
 class Etcd(sunder.Database):
     packages = ("etcd-server", "etcd-client")
     port = 2379
-    expected_exits = (
-        sunder.ExpectedExit("disk-full", "No space left on device"),
-        # A new member gives up if another fault keeps it from getting the current list of members.
-        sunder.ExpectedExit("membership", "cannot fetch cluster info"),
-        sunder.ExpectedExit("membership", "member count is unequal"),
+    tolerance = sunder.Tolerance(
+        expected_exits=(
+            sunder.ExpectedExit("disk-full", "No space left on device"),
+            # A new member gives up if another fault keeps it from getting the current list of members.
+            sunder.ExpectedExit("membership", "cannot fetch cluster info"),
+            sunder.ExpectedExit("membership", "member count is unequal"),
+        ),
     )
+    membership = EtcdMembership()
+    backups = EtcdBackups()
 
     snapshot_count = sunder.option("log entries between two snapshots", 100_000, varies=(10, 100, 1000))
     backend_batch_limit = sunder.option(
@@ -74,18 +115,21 @@ class Etcd(sunder.Database):
         cluster = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)
         return (
             f"etcd --name {node.name} --data-dir {self.data}/etcd --initial-cluster {cluster} --log-level warn "
-            f"--initial-cluster-state {'existing' if self.joins else 'new'} "
+            f"--initial-cluster-state {'existing' if self.membership.joins else 'new'} "
             f"--listen-client-urls http://0.0.0.0:{node.port} --advertise-client-urls http://{node.address}:{node.port} "
             f"--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{node.address}:2380"
             + "".join(
-                f" --{flag} {self.chosen[name]}" for name, flag in TUNING.items() if name in self.chosen
+                f" --{flag} {getattr(self, name)}" for name, flag in TUNING.items() if self.is_tuned(name)
             )
-            + CATCH_UP.format(self.catch_up_entries) * ("catch_up_entries" in self.chosen)
+            + CATCH_UP.format(self.catch_up_entries) * self.is_tuned("catch_up_entries")
             + " --bcrypt-cost 4" * self.has_users()
         )
 
+    def is_tuned(self, option):
+        return getattr(self, option) != getattr(Etcd, option)
+
     def has_users(self):
-        return getattr(self.chosen_client, "authentication", False)  # a derived class may have another client
+        return getattr(self.client, "authentication", False)  # a derived class may have another client
 
     def problems(self):
         if self.test.workload.name != "api":
@@ -151,54 +195,14 @@ class Etcd(sunder.Database):
             if "compacted" not in str(problem):
                 raise
 
-    def leave(self, cluster, node):
-        remove(cluster.connect(), node)
-
-    def join(self, cluster, node):
-        add(cluster.connect(), node)
-
-    def members(self, cluster):
-        # A member has no name until it starts.
-        return [each.get("name") for each in members(cluster.connect())]
-
-    def back_up(self, cluster):
-        client = cluster.connect()
-        client.ask("kv/range", {"key": "AA=="})  # after this read, the node has every earlier write
-        return download_snapshot(client)
-
-    def restore(self, cluster, backup):
-        for node in cluster.nodes:
-            cluster.stop(node)
-        members = ",".join(f"{each.name}=http://{each.address}:2380" for each in cluster.nodes)
-        for node in cluster.nodes:
-            cluster.write(node, "/tmp/backup", backup)
-            cluster.run(node, "rm", "-rf", f"{self.data}/etcd")
-            own = f"--name {node.name} --initial-advertise-peer-urls http://{node.address}:2380"
-            restore = f"etcdctl snapshot restore /tmp/backup --data-dir {self.data}/etcd --initial-cluster {members} {own}"
-            cluster.run(node, "env", "ETCDCTL_API=3", *restore.split())
-        for node in cluster.nodes:
-            cluster.start(node)
-
 
 def download_snapshot(client):
     client.http.request("POST", "/v3/maintenance/snapshot", "{}", client.log_in(ADMINISTRATOR))
     return b"".join(b64decode(json.loads(line)["result"]["blob"]) for line in client.http.getresponse())
 
 
-def members(client):
+def list_members(client):
     return client.ask("cluster/member/list", {})["members"]
-
-
-def remove(client, node):
-    for each in members(client):
-        if each.get("name") == node.name:
-            client.ask("cluster/member/remove", {"ID": each["ID"]})
-
-
-def add(client, node):
-    urls = [f"http://{node.address}:2380"]
-    if urls not in [each["peerURLs"] for each in members(client)]:
-        client.ask("cluster/member/add", {"peerURLs": urls})
 
 
 class Refused(Exception):

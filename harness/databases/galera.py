@@ -35,35 +35,7 @@ while sleep 5; do
 done"""
 
 
-class Galera(sunder.Database):
-    packages = ("mariadb-server", "galera-4", "rsync")
-    port = 3306
-    # A node that starts gives up if it finds no majority within 30 s, or loses the node whose data it copies.
-    expected_exits = tuple(
-        sunder.ExpectedExit(fault, log, after_seconds=40, any_node=True)
-        for fault in ("kill", "pause", "partition", "membership")
-        for log in ("failed to reach primary view", "backend must be restarted", "Will never receive state")
-    )
-    excluded_faults = {
-        "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail",
-        "power": "if all nodes lose power, an operator must choose the node that starts the cluster",
-        "stop": "if a node stops without a majority, only an operator can start it again",
-    }
-    # If Galera loses its majority, it recovers only after all nodes have been connected for some time.
-    nemesis_interval_seconds = 30.0
-    cache_mb = sunder.option("writes that a node keeps for nodes that lag behind", 16, varies=(1,))
-
-    def command(self, node, nodes):
-        if node.name != "n1":
-            return {"MariaDB": START.format(data=self.data, first="")}
-        first = START.format(data=self.data, first="" if self.joins else "yes")
-        return {"MariaDB": first, "operator": OPERATOR.format(count=len(nodes))}
-
-    def files(self, node, nodes):
-        members = ",".join(each.address for each in nodes)
-        own = f"datadir={self.data}\nwsrep_node_address={node.address}\nwsrep_node_incoming_address={node.address}:{node.port}\nwsrep_cluster_address=gcomm://{members}\n"
-        return {"galera.cnf": SETTINGS.format(cache_mb=self.cache_mb) + own}
-
+class GaleraMembership(sunder.Membership):
     def leave(self, cluster, node):
         cluster.stop(node)  # the others then forget it
 
@@ -73,6 +45,45 @@ class Galera(sunder.Database):
     def members(self, cluster):
         [[_, addresses]] = cluster.connect().ask("SHOW STATUS LIKE 'wsrep_incoming_addresses'")
         return [each.rpartition(":")[0] for each in addresses.split(",")]
+
+
+class Galera(sunder.Database):
+    packages = ("mariadb-server", "galera-4", "rsync")
+    port = 3306
+    tolerance = sunder.Tolerance(
+        # A node that starts gives up if it finds no majority within 30 s, or loses the node whose data it copies.
+        expected_exits=tuple(
+            sunder.ExpectedExit(fault, log, after_seconds=40, any_node=True)
+            for fault in ("kill", "pause", "partition", "membership")
+            for log in (
+                "failed to reach primary view",
+                "backend must be restarted",
+                "Will never receive state",
+            )
+        ),
+        excluded_faults={
+            "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail",
+            "power": "if all nodes lose power, an operator must choose the node that starts the cluster",
+            "stop": "if a node stops without a majority, only an operator can start it again",
+        },
+    )
+    timing = sunder.Timing(
+        # If Galera loses its majority, it recovers only after all nodes have been connected for some time.
+        nemesis_interval_seconds=30.0,
+    )
+    membership = GaleraMembership()
+    cache_mb = sunder.option("writes that a node keeps for nodes that lag behind", 16, varies=(1,))
+
+    def command(self, node, nodes):
+        if node.name != "n1":
+            return {"MariaDB": START.format(data=self.data, first="")}
+        first = START.format(data=self.data, first="" if self.membership.joins else "yes")
+        return {"MariaDB": first, "operator": OPERATOR.format(count=len(nodes))}
+
+    def files(self, node, nodes):
+        members = ",".join(each.address for each in nodes)
+        own = f"datadir={self.data}\nwsrep_node_address={node.address}\nwsrep_node_incoming_address={node.address}:{node.port}\nwsrep_cluster_address=gcomm://{members}\n"
+        return {"galera.cnf": SETTINGS.format(cache_mb=self.cache_mb) + own}
 
     def formed(self, cluster):
         [[_, size], _, [_, status]] = cluster.connect().ask("SHOW STATUS LIKE 'wsrep_cluster_s%'")

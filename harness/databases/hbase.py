@@ -81,24 +81,28 @@ class Hbase(sunder.Database):
         "org.apache.hbase:hbase-zookeeper:2.6.4-hadoop3",
     )
     port = 16020
-    # A server aborts if it loses ZooKeeper or cannot write its log to HDFS. Threads that still use this log then die.
-    expected_exits = (
-        sunder.ExpectedExit("disk-full", "No space left on device"),
-        *(
-            sunder.ExpectedExit(fault, log, after_seconds=60, any_node=True)
-            for fault in ("kill", "stop", "pause", "throttle", "partition", "network", "clock")
-            for log in ABORTS
+    tolerance = sunder.Tolerance(
+        # A server aborts if it loses ZooKeeper or cannot write its log to HDFS. Threads that still use this log then die.
+        expected_exits=(
+            sunder.ExpectedExit("disk-full", "No space left on device"),
+            *(
+                sunder.ExpectedExit(fault, log, after_seconds=60, any_node=True)
+                for fault in ("kill", "stop", "pause", "throttle", "partition", "network", "clock")
+                for log in ABORTS
+            ),
         ),
+        excluded_faults={
+            "power": "this database acknowledges a write as soon as several nodes have it in memory"
+        },
+        protected=("n1",),
     )
-    excluded_faults = {
-        "power": "this database acknowledges a write as soon as several nodes have it in memory"
-    }
-    nodes_min = 3
-    protected = ("n1",)
-    nemesis_interval_seconds = 30.0
-    start_seconds = 400.0
-    restart_seconds = 120.0
-    last_read_seconds = 240.0
+    deployment = sunder.Deployment(nodes_min=3)
+    timing = sunder.Timing(
+        nemesis_interval_seconds=30.0,
+        start_seconds=400.0,
+        restart_seconds=120.0,
+        last_read_seconds=240.0,
+    )
     roll_ms = sunder.option("age at which a region server begins a new log", 3_600_000, varies=(5000,))
     flush_changes = sunder.option("changes after which a region writes a file", 30_000_000, varies=(50,))
 

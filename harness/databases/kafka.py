@@ -30,6 +30,25 @@ DISK = "c3VuZGVyLWRpc2st"
 """Kafka identifies each disk by an id. On the nodes that form the cluster, the ids begin with this text."""
 
 
+class KafkaMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        self.database.share(cluster)
+        about = cluster.run(node, "grep", "^directory.id=", f"{self.database.data}/log/meta.properties")
+        disk = about.strip().partition("=")[2]
+        removal = ("--controller-id", str(number(node)), "--controller-directory-id", disk)
+        self.database.tool(cluster, "MetadataQuorumCommand", "remove-controller", *removal)
+        cluster.stop(node)
+
+    def join(self, cluster, node):
+        """A new controller joins the others when it starts."""
+
+    def joined(self, cluster, node):
+        self.database.share(cluster)
+
+    def members(self, cluster):
+        return [f"n{broker}" for broker in cluster.connect().producer.list_topics(timeout=5).brokers]
+
+
 class Kafka(sunder.Database):
     packages = (
         "org.apache.kafka:kafka_2.13:4.4.0",
@@ -37,13 +56,16 @@ class Kafka(sunder.Database):
         "org.slf4j:slf4j-simple:1.7.36",
     )
     port = 9092
-    expected_exits = (
-        sunder.ExpectedExit("disk-full", "No space left on device"),
-        # A broker gives up if it finds no majority of the controllers within a minute of its start.
-        sunder.ExpectedExit("kill", "unable to register with the controller quorum"),
+    tolerance = sunder.Tolerance(
+        expected_exits=(
+            sunder.ExpectedExit("disk-full", "No space left on device"),
+            # A broker gives up if it finds no majority of the controllers within a minute of its start.
+            sunder.ExpectedExit("kill", "unable to register with the controller quorum"),
+        ),
+        excluded_faults={"power": "this database relies on its replicas, and rarely syncs its disk"},
     )
-    excluded_faults = {"power": "this database relies on its replicas, and rarely syncs its disk"}
-    nodes_min = 3
+    deployment = sunder.Deployment(nodes_min=3)
+    membership = KafkaMembership()
     roll_ms = sunder.option("age at which a partition begins a new segment", 604_800_000, varies=(500, 5000))
     index_interval_bytes = sunder.option(
         "bytes of records between two entries of the index", 4096, varies=(4,)
@@ -53,7 +75,7 @@ class Kafka(sunder.Database):
 
     def command(self, node, nodes):
         first = ",".join(f"{number(each)}@{each.address}:9093:{DISK}{number(each):04}AA" for each in nodes)
-        voters = "--no-initial-controllers" if self.joins else f"--initial-controllers {first}"
+        voters = "--no-initial-controllers" if self.membership.joins else f"--initial-controllers {first}"
         format = f"java kafka.tools.StorageTool format -t c3VuZGVyLXRlc3RjbHVzdA -c kafka.properties {voters}"
         return f"[ -e {self.data}/log/meta.properties ] || {format}; exec java -Xmx256m kafka.Kafka kafka.properties"
 
@@ -86,23 +108,6 @@ class Kafka(sunder.Database):
         moved = range(min(3, self.test.keys))
         self.reassign(cluster, {f"partition{i}": order[: counts[(first + i) % len(counts)]] for i in moved})
 
-    def leave(self, cluster, node):
-        self.share(cluster)
-        about = cluster.run(node, "grep", "^directory.id=", f"{self.data}/log/meta.properties")
-        disk = about.strip().partition("=")[2]
-        removal = ("--controller-id", str(number(node)), "--controller-directory-id", disk)
-        self.tool(cluster, "MetadataQuorumCommand", "remove-controller", *removal)
-        cluster.stop(node)
-
-    def join(self, cluster, node):
-        """A new controller joins the others when it starts."""
-
-    def joined(self, cluster, node):
-        self.share(cluster)
-
-    def members(self, cluster):
-        return [f"n{broker}" for broker in cluster.connect().producer.list_topics(timeout=5).brokers]
-
     def share(self, cluster):
         """Moves all replicas of the partitions to current members, and waits until these have all records."""
         brokers, wanted = sorted(map(number, cluster.members)), {}
@@ -110,7 +115,7 @@ class Kafka(sunder.Database):
             first = i % len(brokers)
             wanted[f"partition{i}"] = [*brokers[first:], *brokers[:first]][:3]
         self.reassign(cluster, wanted)
-        producer, end = cluster.connect().producer, time.monotonic() + self.restart_seconds
+        producer, end = cluster.connect().producer, time.monotonic() + sunder.Timing.of(self).restart_seconds
         while any(
             {*producer.list_topics(name, 5).topics[name].partitions[0].isrs} != {*replicas}
             for name, replicas in wanted.items()

@@ -13,11 +13,42 @@ ONCE = {"allow_reconnect": False, "max_reconnect_attempts": 1, "reconnect_time_w
 """Makes the driver report soon that a server is dead. By default, it tries to connect for two minutes."""
 
 
+class NatsMembership(sunder.Membership):
+    async def leave(self, cluster, node):
+        servers = await self._list_servers(cluster)
+        if node_of(servers[0]) == node.name:
+            # Elect another leader first, because a leader that removes itself does not remove its copies of the data.
+            await operate(cluster, "$JS.API.META.LEADER.STEPDOWN")
+            raise RuntimeError(f"{node.name} still leads")
+        for server in servers:
+            if node_of(server) == node.name:
+                await operate(cluster, "$JS.API.SERVER.REMOVE", {"peer": server})
+
+    def join(self, cluster, node):
+        """NATS accepts any new server, and copies the data to it."""
+
+    async def joined(self, cluster, node):
+        copies = (await (await cluster.connect()).stream.stream_info("KV_sunder")).cluster.replicas
+        if len(copies) < min(5, len(cluster.nodes)) - 1 or not all(copy.current for copy in copies):
+            raise RuntimeError("the copies are not complete yet")
+
+    async def members(self, cluster):
+        return [node_of(server) for server in await self._list_servers(cluster)]
+
+    async def _list_servers(self, cluster):
+        about = await operate(cluster, "$SYS.REQ.SERVER.PING.JSZ", {"leader_only": True})
+        group = about["data"]["meta_cluster"]
+        return [group["leader"], *(each["name"] for each in group["replicas"])]
+
+
 class Nats(sunder.Database):
     packages = ("nats-server",)
     port = 4222
-    nodes_min = 2
-    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
+    deployment = sunder.Deployment(nodes_min=2)
+    tolerance = sunder.Tolerance(
+        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+    )
+    membership = NatsMembership()
     sync_interval = sunder.option(
         "how often NATS syncs its files; needs version 2.10 or later", "2m", "always", varies=("always",)
     )
@@ -25,7 +56,7 @@ class Nats(sunder.Database):
     history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))
 
     def problems(self):
-        if self.sync_interval != "2m" and not self.release:
+        if self.sync_interval != "2m" and not sunder.Releases.of(self).release:
             yield "Debian's NATS 2.9 has no sync_interval: add --option release=FOLDER with a newer one"
 
     def command(self, node, nodes):
@@ -36,7 +67,7 @@ class Nats(sunder.Database):
         # Versions before 2.10 refuse this setting.
         sync = "" if self.sync_interval == "2m" else f", sync_interval: {self.sync_interval}"
         # Add a number to the name, because NATS ignores a node that has left and comes back with its old name.
-        name = f"{node.name}+{self.joins}" if self.joins else node.name
+        name = f"{node.name}+{self.membership.joins}" if self.membership.joins else node.name
         return {
             "nats.conf": f'server_name: {name}\nport: {self.port}\njetstream {{ store_dir: "{self.data}"{sync} }}\n'
             f"cluster {{ name: sunder, port: 6222, routes: [{routes}] }}\n"
@@ -82,32 +113,6 @@ class Nats(sunder.Database):
         await client.stream.publish("scratch", b"1")
         await manage(client, "STREAM.PURGE.scratch")
         await manage(client, "STREAM.DELETE.scratch")
-
-    async def leave(self, cluster, node):
-        servers = await self.servers(cluster)
-        if node_of(servers[0]) == node.name:
-            # Elect another leader first, because a leader that removes itself does not remove its copies of the data.
-            await operate(cluster, "$JS.API.META.LEADER.STEPDOWN")
-            raise RuntimeError(f"{node.name} still leads")
-        for server in servers:
-            if node_of(server) == node.name:
-                await operate(cluster, "$JS.API.SERVER.REMOVE", {"peer": server})
-
-    def join(self, cluster, node):
-        """NATS accepts any new server, and copies the data to it."""
-
-    async def joined(self, cluster, node):
-        copies = (await (await cluster.connect()).stream.stream_info("KV_sunder")).cluster.replicas
-        if len(copies) < min(5, len(cluster.nodes)) - 1 or not all(copy.current for copy in copies):
-            raise RuntimeError("the copies are not complete yet")
-
-    async def members(self, cluster):
-        return [node_of(server) for server in await self.servers(cluster)]
-
-    async def servers(self, cluster):
-        about = await operate(cluster, "$SYS.REQ.SERVER.PING.JSZ", {"leader_only": True})
-        group = about["data"]["meta_cluster"]
-        return [group["leader"], *(each["name"] for each in group["replicas"])]
 
     async def formed(self, cluster):
         client = await cluster.connect()

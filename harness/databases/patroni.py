@@ -1,10 +1,13 @@
 """PostgreSQL with Patroni, which replaces a failed primary; serializable with synchronous replication."""
 
+import json
+from contextlib import closing
+from http.client import HTTPConnection
+
 import psycopg
 from psycopg.errors import DeadlockDetected, FeatureNotSupported, SerializationFailure
 
 import sunder
-from sunder.harness.databases import etcd
 
 SETTINGS = """
 scope: sunder
@@ -34,24 +37,52 @@ postgresql:
 """
 
 
+ETCD = (
+    "etcd --name {node.name} --data-dir {data}/etcd --initial-cluster {peers} --initial-cluster-state {state} "
+    "--listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://{node.address}:2379 --log-level warn "
+    "--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://{node.address}:2380"
+)
+
+
+class PatroniMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        cluster.stop(node)
+        for each in ask_etcd(cluster, "list")["members"]:
+            if each.get("name") == node.name:
+                ask_etcd(cluster, "remove", ID=each["ID"])
+
+    def join(self, cluster, node):
+        urls = [f"http://{node.address}:2380"]
+        if urls not in [each["peerURLs"] for each in ask_etcd(cluster, "list")["members"]]:
+            ask_etcd(cluster, "add", peerURLs=urls)
+
+    def members(self, cluster):
+        return [each.get("name") for each in ask_etcd(cluster, "list")["members"]]
+
+
 class Patroni(sunder.Database):
     packages = ("postgresql", "patroni", "etcd-server", "python3-etcd")
     port = 5432
-    excluded_faults = {
-        "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail"
-    }
-    last_read_seconds = 60.0
-    nemesis_interval_seconds = 30.0  # Patroni replaces a dead primary after 20 s
+    tolerance = sunder.Tolerance(
+        excluded_faults={
+            "disk-full": "this database reserves disk space in advance, so a full disk rarely makes a write fail"
+        },
+    )
+    timing = sunder.Timing(
+        last_read_seconds=60.0,
+        nemesis_interval_seconds=30.0,  # Patroni replaces a dead primary after 20 s
+    )
     guarantees = {"append": "serializable"}
+    membership = PatroniMembership()
     synchronous_mode = sunder.option("each commit waits for a replica", True)
     shared_buffers_mb = sunder.option("memory for pages", 32, varies=(1,))
     max_wal_mb = sunder.option("size of the log at which a checkpoint begins", 1024, varies=(32,))
     autovacuum_ms = sunder.option("time between two looks for dead rows", 60_000, varies=(1000,))
 
     def command(self, node, nodes):
-        coordinator = etcd.Etcd()
-        coordinator.joins = self.joins
-        return f"""{coordinator.command(node._replace(port=etcd.Etcd.port), nodes)} &
+        peers = ",".join(f"{each.name}=http://{each.address}:2380" for each in nodes)
+        state = "existing" if self.membership.joins else "new"
+        return f"""{ETCD.format(node=node, data=self.data, peers=peers, state=state)} &
             chown postgres {self.data}
             PATH=$PATH:$(echo /usr/lib/postgresql/*/bin) exec setpriv --reuid postgres --clear-groups patroni patroni.yaml"""
 
@@ -80,25 +111,18 @@ class Patroni(sunder.Database):
     def reindex(self, cluster, node):
         cluster.connect(node).db.execute("REINDEX TABLE CONCURRENTLY lists")
 
-    def leave(self, cluster, node):
-        cluster.stop(node)
-        etcd.remove(coordinator(cluster), node)
-
-    def join(self, cluster, node):
-        etcd.add(coordinator(cluster), node)
-
-    def members(self, cluster):
-        return [each.get("name") for each in etcd.members(coordinator(cluster))]
-
     def set_up(self, cluster):
         cluster.connect().db.execute("CREATE TABLE IF NOT EXISTS lists (k text PRIMARY KEY, v text NOT NULL)")
 
 
-def coordinator(cluster):
-    """Returns a client of the etcd cluster that runs on the same nodes and coordinates Patroni."""
-    client = etcd.Client()
-    client.open(cluster.members[0]._replace(port=etcd.Etcd.port))
-    return client
+def ask_etcd(cluster, action, **request):
+    """Lists or changes the members of the etcd cluster that runs on the same nodes and coordinates Patroni."""
+    with closing(HTTPConnection(cluster.members[0].address, 2379, timeout=5)) as http:
+        http.request("POST", f"/v3/cluster/member/{action}", json.dumps(request))
+        answer = json.load(response := http.getresponse())
+    if response.status != 200:
+        raise RuntimeError(answer.get("message"))
+    return answer
 
 
 class Client(sunder.Client):

@@ -8,11 +8,34 @@ from pika.exceptions import NackError, UnroutableError
 import sunder
 
 
+class RabbitmqMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        cluster.stop(node)  # RabbitMQ forgets only nodes that do not run
+        try:
+            control(cluster, "rabbitmqctl", "forget_cluster_node", f"rabbit@{node.address}")
+        except RuntimeError as refused:
+            if "not_a_cluster_node" not in str(refused):
+                raise
+            # An earlier attempt removed the node from the cluster, but perhaps not from queues that had no majority.
+            control(cluster, "rabbitmq-queues", "shrink", f"rabbit@{node.address}")
+
+    def join(self, cluster, node):
+        """A node with an empty disk joins the others when it starts."""
+
+    def joined(self, cluster, node):
+        control(cluster, "rabbitmq-queues", "grow", f"rabbit@{node.address}", "all")
+
+    def members(self, cluster):
+        """Returns the nodes that store messages."""
+        return set(re.findall(r"rabbit@([\d.]+)", control(cluster, "rabbitmqctl", "list_queues", "members")))
+
+
 class Rabbitmq(sunder.Database):
     packages = ("rabbitmq-server",)
     port = 5672
-    expected_exits = (sunder.ExpectedExit("disk-full", "enospc"),)
+    tolerance = sunder.Tolerance(expected_exits=(sunder.ExpectedExit("disk-full", "enospc"),))
     guarantees = {"queue": {"delivery": "at-least-once"}}
+    membership = RabbitmqMembership()
     log_bytes = sunder.option("size at which the Raft log moves into segments", 536_870_912, varies=(65_536,))
     segment_entries = sunder.option("entries in a segment of the Raft log", 4096, varies=(64,))
 
@@ -51,26 +74,6 @@ class Rabbitmq(sunder.Database):
         client, name = cluster.connect(node), f"scratch-{node.name}"
         client.enqueue(name, 1)
         client.channel.queue_delete(name)
-
-    def leave(self, cluster, node):
-        cluster.stop(node)  # RabbitMQ forgets only nodes that do not run
-        try:
-            control(cluster, "rabbitmqctl", "forget_cluster_node", f"rabbit@{node.address}")
-        except RuntimeError as refused:
-            if "not_a_cluster_node" not in str(refused):
-                raise
-            # An earlier attempt removed the node from the cluster, but perhaps not from queues that had no majority.
-            control(cluster, "rabbitmq-queues", "shrink", f"rabbit@{node.address}")
-
-    def join(self, cluster, node):
-        """A node with an empty disk joins the others when it starts."""
-
-    def joined(self, cluster, node):
-        control(cluster, "rabbitmq-queues", "grow", f"rabbit@{node.address}", "all")
-
-    def members(self, cluster):
-        """Returns the nodes that store messages."""
-        return set(re.findall(r"rabbit@([\d.]+)", control(cluster, "rabbitmqctl", "list_queues", "members")))
 
 
 def control(cluster, program, *words):

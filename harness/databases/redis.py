@@ -18,7 +18,9 @@ return 1"""
 class Redis(sunder.Database):
     packages = ("redis-server",)
     port = 6379
-    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
+    tolerance = sunder.Tolerance(
+        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+    )
     rewrite_bytes = sunder.option("size from which Redis rewrites its log", 64 << 20, varies=(1024, 65_536))
     backlog_bytes = sunder.option(
         "writes that a primary keeps for replicas that lag behind", 1 << 20, varies=(16_384,)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Annotated, Any, Literal
 
@@ -10,13 +10,14 @@ import msgspec
 
 from sunder.checkers.models import MODELS
 from sunder.checkers.registry import also_read
-from sunder.harness.common.options import Help, Option, options_of, struct_of
+from sunder.harness.common.options import Help, options_of, struct_of
 from sunder.harness.core.api.arguments import earlier
 from sunder.harness.core.api.operations import operation
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import describe_api
+from sunder.harness.core.guarantees import Checks, describe_api
+from sunder.harness.core.parts import Choices, Diagnostics, Replication, Timing, Tolerance
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
@@ -70,6 +71,14 @@ class TxdbClient(Client):
 
     timeout_seconds = 0  # each request has its own time limit
     indefinite = ()
+    workloads = (
+        *(
+            name
+            for name, workload in WORKLOADS.items()
+            if isinstance(workload, PassThrough) and name not in MODELS
+        ),
+        "set",
+    )
 
     async def open(self, node: Node) -> None:
         self._node = node.name
@@ -125,36 +134,54 @@ class TxdbClient(Client):
         return await self.perform("watch", key, after)
 
 
+class TxdbReplication(Replication):
+    database: Txdb
+    read_every_node = False  # all nodes forward requests to the leader
+
+    def find_leader(self, cluster: Cluster) -> str:
+        """Reads the state of the simulated nodes. A stopped node counts as the leader until another node replaces it."""
+        terms = {node.term: name for name, node in self.database.processes.items() if node.leads}
+        return terms[max(terms)] if terms else ""
+
+
+class TxdbChecks(Checks):
+    database: Txdb
+
+    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
+        guaranteed = self.database.settings.guaranteed_isolation
+        level = self.database.settings.isolation if guaranteed == "same" else guaranteed
+        guarantees = {
+            "transactions": "snapshot-isolation" if level == "snapshot" else level,
+            **{checker: True for checker, levels in NEEDS.items() if level in levels},
+        }
+        judging = workload.checkers
+        if "api" in guarantees and "api" in judging:
+            guarantees["api"] = describe_api(self.database)
+        return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
+
+
 class Txdb(Database, Simulated):
     """A small transactional database with a choice of isolation levels; runs in the simulator."""
 
     client = TxdbClient
-    logs_only_bugs = True
-    read_every_node = False  # all nodes forward requests to the leader
-    last_read_seconds = 10.0
-    workloads = (
-        *(
-            name
-            for name, workload in WORKLOADS.items()
-            if isinstance(workload, PassThrough) and name not in MODELS
-        ),
-        "set",
+    timing = Timing(last_read_seconds=10.0)
+    diagnostics = Diagnostics(logs_only_bugs=True)
+    tolerance = Tolerance(
+        excluded_faults={
+            "membership": "its members are fixed during a run",
+            **dict.fromkeys(
+                ("wipe", "rollback", "rot", "fsync", "disk-full", "slow-disk"),
+                "like Raft, it needs disks that keep all synced data",
+            ),
+        }
     )
-    excluded_faults = {
-        "membership": "its members are fixed during a run",
-        **dict.fromkeys(
-            ("wipe", "rollback", "rot", "fsync", "disk-full", "slow-disk"),
-            "like Raft, it needs disks that keep all synced data",
-        ),
-    }
+    choices = Choices(complete={o.key: o for o in options_of(TxdbOptions)})
+    replication = TxdbReplication()
+    checks = TxdbChecks()
 
     def __init__(self, **chosen: Any) -> None:
         super().__init__(**chosen)
-        self.settings = struct_of(TxdbOptions, self.chosen)
-
-    @classmethod
-    def options(cls) -> Mapping[str, Option]:
-        return {o.key: o for o in options_of(TxdbOptions)}
+        self.settings = struct_of(TxdbOptions, self.choices.chosen)
 
     def problems(self) -> Iterator[str]:
         if not self.test.world.simulated:
@@ -165,33 +192,16 @@ class Txdb(Database, Simulated):
             yield f"--hold has no effect in the workload {self.test.workload.name}: leave it out, or use --workload lock"
 
     @cached_property
-    def _nodes(self) -> dict[str, TxdbNode]:
+    def processes(self) -> dict[str, TxdbNode]:
         """The latest process of each node."""
         return {}
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
         o = self.settings
         uncertainty_ns = round(o.clock_uncertainty_seconds * 1e9)
-        self._nodes[node] = TxdbNode(nodes, o.isolation, runtime, uncertainty_ns, o.commit_wait)
-        return self._nodes[node]
+        self.processes[node] = TxdbNode(nodes, o.isolation, runtime, uncertainty_ns, o.commit_wait)
+        return self.processes[node]
 
     def formed(self, cluster: Cluster) -> bool:
         """Does not wait for a leader, so that clients see the elections too."""
         return True
-
-    def find_leader(self, cluster: Cluster) -> str:
-        """Reads the state of the simulated nodes. A stopped node counts as the leader until another node replaces it."""
-        terms = {node.term: name for name, node in self._nodes.items() if node.leads}
-        return terms[max(terms)] if terms else ""
-
-    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        guaranteed = self.settings.guaranteed_isolation
-        level = self.settings.isolation if guaranteed == "same" else guaranteed
-        guarantees = {
-            "transactions": "snapshot-isolation" if level == "snapshot" else level,
-            **{checker: True for checker, levels in NEEDS.items() if level in levels},
-        }
-        judging = workload.checkers
-        if "api" in guarantees and "api" in judging:
-            guarantees["api"] = describe_api(self)
-        return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}

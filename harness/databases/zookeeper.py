@@ -13,10 +13,25 @@ DIGESTED_MAX = 1000
 """The digest covers this many keys, so that it is quick even after a large `--preload`."""
 
 
+class ZookeeperMembership(sunder.Membership):
+    def leave(self, cluster, node):
+        cluster.connect().db.reconfig(joining=None, leaving=number(node), new_members=None)
+
+    def join(self, cluster, node):
+        cluster.connect().db.reconfig(joining=member(node), leaving=None, new_members=None)
+
+    def members(self, cluster):
+        config, _ = cluster.connect().db.get("/zookeeper/config")
+        return re.findall(r"server\.\d+=([^:]+)", config.decode())
+
+
 class Zookeeper(sunder.Database):
     packages = ("zookeeper",)
     port = 2181
-    expected_exits = (sunder.ExpectedExit("disk-full", "No space left on device"),)
+    tolerance = sunder.Tolerance(
+        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+    )
+    membership = ZookeeperMembership()
     snap_count = sunder.option("transactions between two snapshots", 100_000, varies=(10, 100, 1000))
     commit_log_count = sunder.option(
         "transactions that a leader keeps in memory for nodes that lag behind", 500, varies=(1, 50)
@@ -51,16 +66,6 @@ class Zookeeper(sunder.Database):
     @sunder.maintenance
     def end_session(self, cluster, node):
         cluster.connect(node).db.create("/ephemeral-", ephemeral=True, sequence=True)
-
-    def leave(self, cluster, node):
-        cluster.connect().db.reconfig(joining=None, leaving=number(node), new_members=None)
-
-    def join(self, cluster, node):
-        cluster.connect().db.reconfig(joining=member(node), leaving=None, new_members=None)
-
-    def members(self, cluster):
-        config, _ = cluster.connect().db.get("/zookeeper/config")
-        return re.findall(r"server\.\d+=([^:]+)", config.decode())
 
 
 def number(node):

@@ -9,6 +9,7 @@ from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_choices
+from sunder.harness.core.parts import Replication
 from sunder.harness.core.plan import families_in
 from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.replaying import aim
@@ -27,7 +28,7 @@ def shrink(settings: Settings, shrunk: Shrunk, until: float) -> tuple[Settings, 
     if (
         shrunk.result is None
         or shrunk.interrupted
-        or test.database.replicas is not None
+        or Replication.of(test.database).replicas is not None
         or test.world.is_slow
     ):
         return settings, shrunk

@@ -56,10 +56,9 @@ class ArtemisMqtt(sunder.Database):
         "org.slf4j:slf4j-simple:2.0.18",
     )
     port = MQTT_PORT
-    standbys_serve = False  # a backup has no open port
-    start_seconds = restart_seconds = 60
-    nemesis_interval_seconds = 15
-    excluded_faults = {"partition": "a pair without a third party can split"}
+    replication = sunder.Replication(standbys_serve=False)  # a backup has no open port
+    timing = sunder.Timing(start_seconds=60, restart_seconds=60, nemesis_interval_seconds=15)
+    tolerance = sunder.Tolerance(excluded_faults={"partition": "a pair without a third party can split"})
 
     def command(self, node, nodes):
         quiet = "-Dorg.slf4j.simpleLogger.log.org.apache.activemq.audit=off"

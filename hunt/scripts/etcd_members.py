@@ -14,7 +14,7 @@ class RefusedUpdate(sunder.Fault):
     def inject(self, cluster, node):
         client = cluster.connect()
         other = next(each for each in cluster.nodes if each != node)
-        member = next(each["ID"] for each in etcd.members(client) if each.get("name") == node.name)
+        member = next(each["ID"] for each in etcd.list_members(client) if each.get("name") == node.name)
         wrong = {"ID": member, "peerURLs": [f"http://{other.address}:2380"]}
         try:
             client.ask("cluster/member/update", wrong)

@@ -9,7 +9,7 @@ KEY, SECRET = "GK" + "1" * 24, "2" * 64
 class Garage(sunder.Database):
     packages = ("ca-certificates",)
     port = 3900
-    nodes_max = 1
+    deployment = sunder.Deployment(nodes_max=1)
 
     def command(self, node, nodes):
         return {

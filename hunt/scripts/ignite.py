@@ -69,12 +69,13 @@ VALIDATOR = """<property name="topologyValidator"><bean class="org.apache.ignite
 class Ignite(sunder.Database):
     packages = ("org.apache.ignite:ignite-spring:2.18.0",)
     port = 10800
-    start_seconds = restart_seconds = 90
-    nemesis_interval_seconds = 20
-    # A node that was cut off from the others stops itself when it reaches them again.
-    expected_exits = tuple(
-        sunder.ExpectedExit(fault, "SEGMENTED", after_seconds=30)
-        for fault in ("partition", "network", "pause", "throttle")
+    timing = sunder.Timing(start_seconds=90, restart_seconds=90, nemesis_interval_seconds=20)
+    tolerance = sunder.Tolerance(
+        # A node that was cut off from the others stops itself when it reaches them again.
+        expected_exits=tuple(
+            sunder.ExpectedExit(fault, "SEGMENTED", after_seconds=30)
+            for fault in ("partition", "network", "pause", "throttle")
+        ),
     )
     guarantees = {"append": "strict-serializable"}
     backups = sunder.option("number of backup copies of each partition", 2)

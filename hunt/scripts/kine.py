@@ -16,7 +16,7 @@ class Kine(sunder.Database):
 
     packages = ("postgresql",)
     port = 2379
-    protected = ("n1",)
+    tolerance = sunder.Tolerance(protected=("n1",))
     database = sunder.option(
         "where kine stores the data; with sqlite, each node has its own data", "postgresql", "sqlite"
     )

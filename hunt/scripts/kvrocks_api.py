@@ -7,7 +7,7 @@ from sunder.databases import RedisApi
 class Kvrocks(sunder.Database):
     packages = ("ca-certificates",)
     port = 6379
-    nodes_max = 1
+    deployment = sunder.Deployment(nodes_max=1)
     client = RedisApi
 
     def command(self, node, nodes):

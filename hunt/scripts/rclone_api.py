@@ -7,7 +7,7 @@ from sunder.databases import S3Api
 class Rclone(sunder.Database):
     packages = ("ca-certificates",)
     port = 8080
-    nodes_max = 1
+    deployment = sunder.Deployment(nodes_max=1)
     client = S3Api
 
     def command(self, node, nodes):

@@ -1,15 +1,16 @@
 """Newer releases of some databases that sunder already knows. `reconfiguration.yaml` tests them."""
 
+import sunder
 from sunder.harness.databases import etcd, nats, rabbitmq, zookeeper
 
 
 class Etcd37(etcd.Etcd):
-    release = "etcd-3.7.4"
+    releases = sunder.Releases(release="etcd-3.7.4")
     client = etcd.Client
 
 
 class Nats215(nats.Nats):
-    release = "nats-2.15.4"
+    releases = sunder.Releases(release="nats-2.15.4")
     client = nats.Client
 
 
@@ -25,7 +26,7 @@ class ZooKeeper39(zookeeper.Zookeeper):
 
 class RabbitMQ4(rabbitmq.Rabbitmq):
     packages = ("procps",)
-    release = "rabbitmq-4.1.3"
+    releases = sunder.Releases(release="rabbitmq-4.1.3")
     client = rabbitmq.Client
 
     def command(self, node, nodes):

@@ -15,7 +15,7 @@ ANONYMOUS = {"identities": [{"name": "anonymous", "actions": ["Admin", "Read", "
 class SeaweedFS(sunder.Database):
     packages = ("ca-certificates", "etcd-client", "etcd-server")
     port = 8333
-    start_seconds = restart_seconds = 60
+    timing = sunder.Timing(start_seconds=60, restart_seconds=60)
     store = sunder.option(
         "where filers keep names: `etcd` is shared, with `leveldb2` each filer has its own copy",
         "etcd",

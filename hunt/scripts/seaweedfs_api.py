@@ -15,8 +15,8 @@ IDENTITY = {
 class SeaweedApi(sunder.Database):
     packages = ("ca-certificates",)
     port = 8333
-    nodes_max = 1
-    start_seconds = restart_seconds = 60
+    deployment = sunder.Deployment(nodes_max=1)
+    timing = sunder.Timing(start_seconds=60, restart_seconds=60)
     client = S3Api
 
     def command(self, node, nodes):

@@ -10,7 +10,7 @@ import sunder
 class Weaviate(sunder.Database):
     packages = ("ca-certificates",)
     port = 8080
-    start_seconds = restart_seconds = 60
+    timing = sunder.Timing(start_seconds=60, restart_seconds=60)
     asynchronous_repair = sunder.option(
         "whether replicas repair each other in the background", "false", "true"
     )

@@ -22,7 +22,7 @@ from sunder.nemeses import KILL, PARTITION, PAUSE
 GOAL = 60
 
 
-class ImpatientClient(etcd.Etcd.client_type()):
+class ImpatientClient(etcd.Etcd.client):
     timeout_seconds = 0.3
 
 

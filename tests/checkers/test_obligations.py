@@ -154,8 +154,8 @@ def test_a_waiver_with_an_unknown_name_is_refused() -> None:
 def test_no_shipped_database_waives_anything() -> None:
     sources = [*(Path(sunder.__file__).parent / "harness/databases").rglob("*.py")]
     assert sources
-    assert [path.name for path in sources if "    waived =" in path.read_text()] == []
-    assert not DATABASES["dynamo"].waived
+    assert [path.name for path in sources if "waived" in path.read_text()] == []
+    assert not sunder.Checks.of(DATABASES["dynamo"]).waived
 
 
 def of_run(*operations: str, **guarantees: object) -> str:

@@ -144,16 +144,33 @@ class WithStreams:
             position, is_first = max(position, length), False
 
 
-class Database(sunder.Database):
-    packages = ("python3",)
-    defect = sunder.option("what is wrong with the database or its environment", "none")
-    restart_seconds = 4.0
-    last_read_seconds = 3.0
-    replicas_agree = True
-
+class OwnReplication(sunder.Replication):
     @property
     def standbys_serve(self):
-        return not self.defect.startswith("standby")
+        return not self.database.defect.startswith("standby")
+
+
+class OwnBackups(sunder.Backups):
+    def back_up(self, cluster):
+        _, entries = cluster.connect(cluster.nodes[0]).ask("changes", 0, 0)
+        return {"entries": [] if self.database.defect == "backup-is-empty" else entries}
+
+    def restore(self, cluster, backup):
+        if self.database.defect == "restore-fails":
+            raise RuntimeError("the backup is damaged")
+        if self.database.defect != "restore-does-nothing":
+            cluster.connect(cluster.nodes[0]).ask("restore", backup["entries"])
+            generation = cluster.connect(cluster.nodes[0]).ask("generation")
+            while any(cluster.connect(node).ask("generation") != generation for node in cluster.nodes):
+                time.sleep(0.02)
+
+
+class Database(sunder.Database):
+    packages = ("python3",)
+    backups = OwnBackups()
+    defect = sunder.option("what is wrong with the database or its environment", "none")
+    timing = sunder.Timing(restart_seconds=4.0, last_read_seconds=3.0)
+    replication = OwnReplication(replicas_agree=True)
 
     def command(self, node, nodes):
         ADDRESSES[node.name] = node.address
@@ -182,16 +199,3 @@ class Database(sunder.Database):
         client = cluster.connect(node)
         client.socket.settimeout(20)  # a busy machine needs more than a second to write the whole log again
         client.ask("compact")
-
-    def back_up(self, cluster):
-        _, entries = cluster.connect(cluster.nodes[0]).ask("changes", 0, 0)
-        return {"entries": [] if self.defect == "backup-is-empty" else entries}
-
-    def restore(self, cluster, backup):
-        if self.defect == "restore-fails":
-            raise RuntimeError("the backup is damaged")
-        if self.defect != "restore-does-nothing":
-            cluster.connect(cluster.nodes[0]).ask("restore", backup["entries"])
-            generation = cluster.connect(cluster.nodes[0]).ask("generation")
-            while any(cluster.connect(node).ask("generation") != generation for node in cluster.nodes):
-                time.sleep(0.02)

@@ -30,6 +30,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.guarantees import Checks
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading, next_commands
 
@@ -126,7 +127,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         for each in self.settings.values():
             found += [
                 *(each.waive or ()),
-                *(DATABASES[each.system].waived if each.system in DATABASES else ()),
+                *(Checks.of(DATABASES[each.system]).waived if each.system in DATABASES else ()),
             ]
             found += [f"all guarantees but {', '.join(each.checkers)}"] if each.checkers else []
         return [*dict.fromkeys(found)]

@@ -27,6 +27,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
+from sunder.harness.core import declaration
 from sunder.harness.core.following import describe_judging
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.progress import Progress
@@ -65,7 +66,7 @@ class Run(click.Command):
             configuration.must_exist("system", system)
             rows = [
                 (f"{o.key}={o.metavar or 'true|false'}", o.help)
-                for o in DATABASES[system].options().values()
+                for o in declaration.list_options(DATABASES[system]).values()
                 if o.description
             ]
             with formatter.section(f"Options of {system} (--option NAME=VALUE)"):

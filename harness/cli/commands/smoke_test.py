@@ -10,6 +10,7 @@ from sunder.harness.cli.settings_options import with_settings
 from sunder.harness.common import exits, screen
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.world import World
@@ -61,7 +62,9 @@ def try_(file: str, **flags: Any) -> int:
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "
         "For other workloads, add methods to the client (see `sunder docs your-database`)."
     )
-    if unclear := [name for name in system.workloads if system.lacks_guarantee(name)]:
+    if unclear := [
+        name for name in declaration.list_workloads(system) if declaration.lacks_guarantee(system, name)
+    ]:
         example = f'`guarantees = {{"{unclear[0]}": "serializable"}}`'
         screen.prose(
             f"       For {' and '.join(unclear)}, first say what {name} guarantees: add {example} to a class derived from sunder.Database."

@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.checkers.health.maintenance import Attempt
 from sunder.harness.common.options import Option, form_of, option
+from sunder.harness.core import declaration
 from sunder.harness.core.client import Node, describe
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.fault import Fault, with_variables
@@ -59,7 +60,7 @@ class Administrator:
         self._cluster = cluster
         self._world = cluster.world
         self._recorder = recorder
-        self._operations = cluster.database.list_maintenance()
+        self._operations = declaration.list_maintenance(cluster.database)
         self._running: dict[str, asyncio.Task[None]] = {}
         self._calm_ns = 0
         """The time from which no fault disturbs the database."""

@@ -17,6 +17,7 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.markers import FAILURES, Marker, methods, writers
 from sunder.harness.core.fault import Fault
+from sunder.harness.core.parts import Backups, Timing
 from sunder.history.op import BACKUP
 from sunder.workloads.connection import Definite
 
@@ -50,7 +51,7 @@ class Backup(Fault):
 
     async def inject(self, cluster: Cluster, node: Node) -> str:
         marker, empty, saved = await _write_marker(cluster)
-        content = await cluster.change(cluster.database.back_up)
+        content = await cluster.change(Backups.of(cluster.database).back_up)
         if content is None:
             raise ValueError("`back_up` returned nothing: return the backup, or the name of its file")
         if cluster.backup is not None and cluster.backup.changing is not None:
@@ -69,7 +70,7 @@ class Backup(Fault):
         if taken.changing is not None:
             await asyncio.wait([taken.changing], timeout=MARK_S)
             taken.changing.cancel()
-        await cluster.change(cluster.database.restore, taken.content)
+        await cluster.change(Backups.of(cluster.database).restore, taken.content)
         cluster.backup = None
         cluster.restored.append(taken)
         cluster.streams.close()  # they may still hold changes that the restore has undone
@@ -109,7 +110,7 @@ async def _change(taken: Taken, marker: Marker) -> None:
 async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
     """Reads the marker of each restored backup through these nodes. Waits a while for nodes that lag behind."""
     clock = asyncio.get_running_loop()
-    end = clock.time() + cluster.database.formation_seconds
+    end = clock.time() + Timing.of(cluster.database).formation_seconds
 
     async def state(taken: Taken, node: str) -> str:
         if taken.marker is None:

@@ -160,9 +160,7 @@ class Caller:
         """Returns a run of a case in the namespace of this key."""
         # All namespaces have the same length, because answers may contain sizes. None begins with another one.
         name = "".join(filter(str.isalnum, f"{key}{self._cluster.suffix}".replace("-", "r"))).lower()
-        return CaseRun(
-            self._cluster.database.client_type(), case, f"{name:x<{10 + len(self._cluster.suffix)}}z"
-        )
+        return CaseRun(self._cluster.database.client, case, f"{name:x<{10 + len(self._cluster.suffix)}}z")
 
     def lane(self, number: int) -> DriverConnection:
         """Returns the connection for one call of a burst."""

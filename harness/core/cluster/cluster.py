@@ -19,6 +19,7 @@ from sunder.checkers.guarantees import ApiGuarantee
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, Node, has_leader, has_method
 from sunder.harness.core.cluster.caller import Caller, CaseRun
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -26,6 +27,8 @@ from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.database import Database
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Deployment, Releases, Replication
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import NodeControl, RunningWorld
 from sunder.history.op import READER
@@ -69,8 +72,10 @@ class Cluster:
 
     def __init__(self, test: Test) -> None:
         self.database: Database = test.database
-        self.client = test.database.chosen_client
-        has_old_data = test.world.finds_running_nodes(self.database) or not self.database.isolated
+        self.client = test.database.client
+        has_old_data = (
+            test.world.finds_running_nodes(self.database) or not Deployment.of(self.database).isolated
+        )
         self.suffix = f"-{int(time.time())}" if has_old_data else ""
         """The suffix of all keys. It keeps a run from seeing the values of an earlier run."""
         self.software: Mapping[str, str] = {}
@@ -124,10 +129,10 @@ class Cluster:
 
     async def _find_software(self) -> Mapping[str, str]:
         database = self.database
-        if database.software or self.test.world.simulated:
-            return database.software
-        if database.release:
-            return {database.name: Path(database.release).name}
+        if Releases.of(database).software or self.test.world.simulated:
+            return Releases.of(database).software
+        if Releases.of(database).release:
+            return {database.name: Path(Releases.of(database).release).name}
         found = await concurrently(
             self.running(node).software(database.packages) for node in self.world.nodes
         )
@@ -140,7 +145,7 @@ class Cluster:
 
     async def is_standby(self, name: str) -> bool:
         """Whether a node may refuse connections, because it runs and another node leads."""
-        if self.database.standbys_serve:
+        if Replication.of(self.database).standbys_serve:
             return False
         if not self._has_begun:  # no leader is known yet, and `formed` waits for one
             return True
@@ -197,7 +202,7 @@ class Cluster:
 
     @cached_property
     def api_guarantee(self) -> ApiGuarantee:
-        declared = self.database.guarantees_by_checker(API).get("api")
+        declared = Checks.of(self.database).guarantees_by_checker(API).get("api")
         return msgspec.convert(declared if isinstance(declared, dict) else {}, ApiGuarantee)
 
     def connection_to(
@@ -253,7 +258,11 @@ class Cluster:
     @property
     def leader_name(self) -> str | None:
         """The name of the leader, or "" if it is unknown. None if the database cannot say which node leads."""
-        return self.database.find_leader(self) if self.database.knows_leader() else None
+        return (
+            Replication.of(self.database).find_leader(self)
+            if declaration.knows_leader(self.database)
+            else None
+        )
 
     @property
     def missing_leader(self) -> str:

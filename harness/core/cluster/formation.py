@@ -14,9 +14,11 @@ from sunder.checkers.health.formation import Formed
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
+from sunder.harness.core import declaration
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
+from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
@@ -75,24 +77,24 @@ class Formation:
         """
         database = self.database
         try:
-            async with asyncio.timeout(database.start_seconds):
+            async with asyncio.timeout(Timing.of(database).start_seconds):
                 with explain_delay(database.name, lambda: self.problem.removeprefix("; ")):
                     await self._set_up()
-                if database.read_every_node:
+                if Replication.of(database).read_every_node:
                     await self._first_read()
                 await self._check_properties()
         except TimeoutError:
             raise NodeProblem(
-                f"{database.name} was not ready after {database.start_seconds:g} s{self.problem}: read the nodes' logs, or increase "
-                "`start_seconds`"
+                f"{database.name} was not ready after {Timing.of(database).start_seconds:g} s{self.problem}: "
+                "read the nodes' logs, or increase `start_seconds` of `sunder.Timing`"
             ) from None
-        if database.read_every_node:
+        if Replication.of(database).read_every_node:
             sockets.begin(self.cluster.nodes)
             self.first = await self.prove()
 
     async def has_formed(self) -> bool:
         try:
-            async with asyncio.timeout(self.database.restart_seconds):
+            async with asyncio.timeout(Timing.of(self.database).restart_seconds):
                 formed = bool(await self.cluster.call(self.database.formed))
         except UsageError:
             raise
@@ -109,7 +111,10 @@ class Formation:
         Raises NodeProblem if it still fails after SET_UP_SECONDS, or at once if the method's own code is wrong.
         """
         clock = asyncio.get_running_loop()
-        early, end = math.inf if self.database.defines("formed") else clock.time() + UNFORMED_SECONDS, 0.0
+        early, end = (
+            math.inf if declaration.defines(self.database, "formed") else clock.time() + UNFORMED_SECONDS,
+            0.0,
+        )
         is_set_up, failed = False, ""
         while True:
             formed = await self.has_formed()
@@ -205,7 +210,7 @@ class Formation:
         if before is None or not before.saw or before.problem():
             return None
         clock = asyncio.get_running_loop()
-        end = clock.time() + self.database.formation_seconds
+        end = clock.time() + Timing.of(self.database).formation_seconds
         while (formed := await self.prove()).decline(before) and clock.time() < end:
             await asyncio.sleep(5 * POLL_S)
         return formed
@@ -228,7 +233,7 @@ class Formation:
         Raises one of FAILURES if no node accepts the writes in time.
         """
         clock = asyncio.get_running_loop()
-        end = clock.time() + self.database.formation_seconds
+        end = clock.time() + Timing.of(self.database).formation_seconds
         while True:
             problems: list[Definite | Indefinite] = []
             for writer in writers(self.cluster):
@@ -270,11 +275,13 @@ class Formation:
                     if outcome != "missed":
                         outcome = "standby" if self._stands_by(node, problem) else str(problem)
                 waited = clock.time() - began
-                if waited > self.database.formation_seconds or (outcome == "standby" and waited > REFUSAL_S):
+                if waited > Timing.of(self.database).formation_seconds or (
+                    outcome == "standby" and waited > REFUSAL_S
+                ):
                     return outcome
                 await asyncio.sleep(POLL_S)
 
     def _stands_by(self, node: str, problem: Exception) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
         is_expected = isinstance(problem, Definite) and not UNREACHED.match(str(problem))
-        return is_expected or not self.database.standbys_serve or self.cluster.follows(node)
+        return is_expected or not Replication.of(self.database).standbys_serve or self.cluster.follows(node)

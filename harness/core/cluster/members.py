@@ -12,6 +12,7 @@ from sunder.checkers.health.faults import UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.client import Node, describe
+from sunder.harness.core.parts import Membership, Timing
 from sunder.harness.core.world import NodeControl, State
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
@@ -56,7 +57,7 @@ class Members:
             after["refused" if after == before else "failed"] = "; ".join(problems)
         elif not self._is_confirmed and not isinstance(fault, SettleRing):
             after[UNCONFIRMED] = (
-                "the database did not confirm the change: add a method `members` to its class"
+                "the database did not confirm the change: add a method `members` to its `sunder.Membership`"
             )
         return Evidence(not problems, mechanism, injected_ns, self._cluster.world.now_ns(), before, after)
 
@@ -107,7 +108,7 @@ class Members:
         self._cluster.unusable.add(name)
         self._cluster.running(name).is_dismissed = True
         try:
-            await self._ask(self._database.leave, name)
+            await self._ask(Membership.of(self._database).leave, name)
             await self._ask(partial(self._confirm, is_member=False), name)
         except Exception:
             self._cluster.unusable.discard(name)
@@ -130,7 +131,7 @@ class Members:
                 Resume((name,))
             )  # otherwise, a pause would continue in the new process
             await running.wipe()
-            await self._ask(self._database.join, name)
+            await self._ask(Membership.of(self._database).join, name)
             members = [each for each in self._cluster.world.nodes if self._stages.get(each) != "away"]
             addresses = {each: self._cluster.running(each).address for each in [*members, name]}
             await running.prepare_to_join(addresses, self._changes)
@@ -143,7 +144,7 @@ class Members:
             self._changes += 1
         if problem := await running.recovers():
             raise RuntimeError(f"{name} did not join: {problem}")
-        await self._ask(self._database.joined, name)
+        await self._ask(Membership.of(self._database).joined, name)
         # `cluster.members` does not contain this node yet, so another member confirms the change.
         await self._ask(partial(self._confirm, is_member=True), name)
         self._cluster.unusable.discard(name)
@@ -151,7 +152,7 @@ class Members:
 
     async def _confirm(self, cluster: Cluster, node: Node, *, is_member: bool) -> None:
         """Raises ValueError if the database's list of members contradicts `is_member`."""
-        members = await cluster.call(self._database.members)
+        members = await cluster.call(Membership.of(self._database).members)
         self._is_confirmed |= members is not None
         if members is not None and is_member != bool({node.name, node.address} & {*members}):
             raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
@@ -161,8 +162,8 @@ class Members:
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
-                async with asyncio.timeout(self._database.restart_seconds):
-                    node = Node(name, self._cluster.running(name).address, self._database.client_port)
+                async with asyncio.timeout(Timing.of(self._database).restart_seconds):
+                    node = Node(name, self._cluster.running(name).address, self._database.port)
                     return await self._cluster.change(change, node)
             except Exception:
                 if time.monotonic() > deadline:

@@ -16,6 +16,7 @@ import msgspec
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.logs import log_lines, stack_traces
+from sunder.harness.core.parts import Diagnostics, Tolerance
 from sunder.harness.core.world import Output
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Processes, Remark
 from sunder.history.recorder import Recorder
@@ -549,8 +550,8 @@ def record_alarms(
         found = scan(
             output,
             began_ns=began_ns,
-            strict=database.logs_only_bugs,
-            expected=[each.log for each in database.expected_exits if each.fault in families],
+            strict=Diagnostics.of(database).logs_only_bugs,
+            expected=[each.log for each in Tolerance.of(database).expected_exits if each.fault in families],
             exits=[each for each in exits if each.node == node],
         )
         failed, sometimes = assertions([*output.assertions, *cluster.assertions.get(node, ())])

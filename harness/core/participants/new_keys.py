@@ -9,6 +9,7 @@ from typing import Any
 
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.parts import Replication
 from sunder.harness.core.rounds.reads import RETRY_NS, Unrecorded, ask_for
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, Ask, sequence, skip_operations
@@ -31,7 +32,7 @@ class NewKeyProof(Participant):
     @classmethod
     def is_needed(cls, session: Session) -> bool:
         # A database with an inspector would find these keys, and the history would not explain them.
-        return session.keys.lifetime is not None and session.database.read_every_node
+        return session.keys.lifetime is not None and Replication.of(session.database).read_every_node
 
     async def set_up(self) -> None:
         for part in self._session.parts():

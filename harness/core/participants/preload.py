@@ -11,6 +11,7 @@ import msgspec
 from sunder.checkers.health.preload import ReadBack
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session
 from sunder.history.op import READER
@@ -88,7 +89,7 @@ async def read_preloaded(session: Session) -> None:
     absent = await world.absent()
     present = [node for node in world.nodes if node not in absent]
     # A reader stays on its node. Any other client follows the leader, if the database's clients do so.
-    has_all = session.cluster.clients_use_every_node or session.database.replicas_agree
+    has_all = session.cluster.clients_use_every_node or Replication.of(session.database).replicas_agree
     readers = {node: f"{READER}-{node}" for node in present if has_all}
     readers = readers or dict.fromkeys(present[:1], "preload")
 
@@ -102,7 +103,7 @@ async def read_preloaded(session: Session) -> None:
 
 async def _read_back(session: Session, connection: Connection, sample: list[int]) -> ReadBack:
     """Reads each value. Repeats wrong answers and errors while others still improve, because a node may be catching up."""
-    world, patience_ns = session.world, int(session.database.last_read_seconds * 1e9)
+    world, patience_ns = session.world, int(Timing.of(session.database).last_read_seconds * 1e9)
     waiting, wrong, error = dict.fromkeys(sample), dict[int, str](), ""
     end_ns = world.now_ns() + patience_ns
     while waiting and world.now_ns() < end_ns:

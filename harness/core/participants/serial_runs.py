@@ -17,6 +17,7 @@ from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
 from sunder.harness.core.cluster.caller import Caller, CaseRun
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.parts import Timing
 from sunder.harness.core.rounds.reads import RETRY_NS
 from sunder.harness.core.session import Session
 from sunder.history.op import READER, Op
@@ -94,7 +95,10 @@ class SerialRuns(Participant):
         present = [node for node in nodes if node not in absent] or nodes
         invokers = {node: session.invoker(READER, node) for node in nodes}
         waiting, found, failures = deque(made), dict[str, Answers](), 0
-        answered_ns, patience_ns = session.world.now_ns(), int(session.database.last_read_seconds * 1e9)
+        answered_ns, patience_ns = (
+            session.world.now_ns(),
+            int(Timing.of(session.database).last_read_seconds * 1e9),
+        )
         # The checker `availability` reports the cases that remain.
         while waiting and (failures <= len(present) or session.world.now_ns() <= answered_ns + patience_ns):
             key, (_, own) = waiting[0]

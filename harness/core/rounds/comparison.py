@@ -16,6 +16,8 @@ import msgspec
 
 from sunder.checkers.health.agreement import Round, describe_keys
 from sunder.checkers.registers.overwrites import UNORDERED
+from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.rounds.reads import Unrecorded, ask_for, count_readers
 from sunder.harness.core.rounds.stopwatch import PAUSE_NS_MIN, Stopwatch
 from sunder.harness.core.session import Session
@@ -39,7 +41,7 @@ class Comparison:
         self._session, self._world, self._stopwatch = session, session.world, stopwatch
         self._began_ns = session.world.now_ns()
         self._recovered_ns: int | None = None
-        self._guarantees = session.database.guarantees_by_checker(session.workload)
+        self._guarantees = Checks.of(session.database).guarantees_by_checker(session.workload)
         self._judged = {*filter(self._guarantees.get, self._guarantees), *session.test.checker_names}
         self.must_agree = "convergence" in self._judged
         self.patience_ns = PATIENCE_NS
@@ -72,7 +74,9 @@ class InspectedComparison(Comparison):
     def __init__(self, session: Session, stopwatch: Stopwatch, *, is_loaded: bool, is_last: bool) -> None:
         super().__init__(session, stopwatch)
         self._watch, self._is_loaded, self._is_last = stopwatch, is_loaded, is_last
-        self.must_agree = session.database.converges or bool(session.test.convergence_max_seconds)
+        self.must_agree = Replication.of(session.database).converges or bool(
+            session.test.convergence_max_seconds
+        )
 
     async def run(self) -> None:
         world, watch, upper_ns = self._world, self._watch, None
@@ -241,7 +245,7 @@ class KeyComparison(Comparison):
     async def _read(self, node: str, keys: Sequence[_Key]) -> dict[int, Op]:
         """Reads keys through a node. Returns the completion of each successful read, by the position of its key."""
         waiting, found = enumerate(keys), dict[int, Op]()
-        limit_seconds = self._session.database.last_read_seconds
+        limit_seconds = Timing.of(self._session.database).last_read_seconds
         stop_ns = self._world.now_ns() + limit_seconds * 1e9
         if keys:
             self._errors.pop(node, None)

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 
+from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.rounds.reads import READERS, RETRY_NS, ask_for, perform
 from sunder.harness.core.session import Session
 from sunder.history.op import READER, Op
@@ -28,9 +29,9 @@ async def _read_through_every_node(session: Session, keys: Sequence[str]) -> lis
     If clients do not use all nodes, reads nothing and returns all keys.
     """
     world = session.world
-    if not (session.database.read_every_node and session.cluster.clients_use_every_node):
+    if not (Replication.of(session.database).read_every_node and session.cluster.clients_use_every_node):
         return [*keys]
-    end_ns = world.now_ns() + session.database.last_read_seconds * 1e9
+    end_ns = world.now_ns() + Timing.of(session.database).last_read_seconds * 1e9
     unread = set(keys)
     failed: set[str] = set()
 
@@ -63,7 +64,7 @@ async def _read_each(session: Session, keys: Sequence[str]) -> None:
     All keys share one time limit. When it is reached, each remaining key gets only a few attempts.
     """
     world = session.world
-    end_ns = world.now_ns() + session.database.last_read_seconds * 1e9
+    end_ns = world.now_ns() + Timing.of(session.database).last_read_seconds * 1e9
     turn, attempts_min = 0, len(world.nodes)
 
     async def read(key: str, reader: str) -> None:

@@ -120,7 +120,7 @@ class Load:
             session.recorder.observe(SHARED_PROCESS, self._obstacle)
         if test.schedule is not None:
             return
-        client, faults = test.database.chosen_client(), self._nemesis.active_families
+        client, faults = test.database.client(), self._nemesis.active_families
         operations = session.keys.retire_during(
             shape_load(test.workload, test.workload_options, client, faults)
         )

@@ -6,6 +6,7 @@ waits for service, compares all members, and reads the keys of this round and so
 
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.keys import can_retire
+from sunder.harness.core.parts import Tolerance
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
@@ -137,12 +138,12 @@ class Examiner:
         """Whether a node has exited, and neither sunder nor a declaration of the user can explain that."""
         session = self._session
         exits = (await session.world.processes(recovered=False)).exits
-        return not session.database.expected_exits and any(not each.cause for each in exits)
+        return not Tolerance.of(session.database).expected_exits and any(not each.cause for each in exits)
 
 
 async def start_exited_nodes(session: Session) -> None:
     """Starts the nodes that have exited by themselves, as an operator would. The checker `crashes` judges their exits."""
-    if session.database.expected_exits or session.nemesis.restarts_nodes:
+    if Tolerance.of(session.database).expected_exits or session.nemesis.restarts_nodes:
         absent = await session.world.absent()
         exited = (
             node for node, why in absent.items() if why == EXITED and node not in session.cluster.unusable

@@ -83,7 +83,7 @@ def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
 
 
 def _find_obstacle(test: Test) -> str:
-    client, parts = test.database.client_type(), parts_of(test.workload)
+    client, parts = type(test.database).client, parts_of(test.workload)
     module = sys.modules.get(client.__module__)
     found: object = module
     for name in client.__qualname__.split("."):

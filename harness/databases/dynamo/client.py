@@ -28,6 +28,7 @@ class DynamoClient(Client):
 
     timeout_seconds = 0  # each request has its own time limit
     indefinite = ()
+    workloads = ("cart", "set", "register", "sessions", "deletes", "api")
 
     n: int = 3
     """The number of replicas of each key."""

@@ -12,12 +12,22 @@ import msgspec
 
 from sunder import store
 from sunder.checkers.guarantees import ExpectedExit
-from sunder.harness.common.options import Option, options_of, struct_of
+from sunder.harness.common.options import options_of, struct_of
 from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.guarantees import describe_api
+from sunder.harness.core.guarantees import Checks, describe_api
+from sunder.harness.core.parts import (
+    Choices,
+    Deployment,
+    Diagnostics,
+    Membership,
+    Releases,
+    Replication,
+    Timing,
+    Tolerance,
+)
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
@@ -53,42 +63,171 @@ CLOCK_SKEW_SECONDS_MAX = 1_800
 """The largest clock error to expect. If a node's clock is ahead, the node removes tombstones too early."""
 
 
+class DynamoChoices(Choices):
+    database: Dynamo
+    complete = {o.key: o for o in options_of(DynamoOptions)} | rare_branches.constant_options()
+
+    def draw(self) -> Mapping[str, Any]:
+        return {**self.database.constants, "draw_constants": False}
+
+
+class DynamoReplication(Replication):
+    database: Dynamo
+    read_every_node = False  # the inspector reads each replica, and each final read asks all of them
+
+    @property
+    def copies_min(self) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
+        return self.database.settings.copies_min(self.database.test)
+
+
+class DynamoReleases(Releases):
+    @property
+    def release_folders(self) -> list[str]:
+        """There are none, because `upgrade_to` is a checkout, of which `files` copies only the store."""
+        return []
+
+
+class DynamoMembership(Membership):
+    async def change_members(self, cluster: Cluster, change: RingFault) -> Evidence:
+        return await RingOperator(cluster.world).inject(change)
+
+
+class DynamoChecks(Checks):
+    database: Dynamo
+
+    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
+        o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
+        if workload.name == "api":
+            return (
+                {"api": describe_api(self.database)}
+                if o.mode == "siblings" and families <= KEEP_DISKS
+                else {}
+            )
+        guaranteed: dict[str, Any] = {}
+        if o.mode == "siblings":
+            guaranteed |= {
+                "lost_writes": "causal",
+                "siblings": True,
+                "resurrection": True,
+                "set_full": True,
+                "cart": True,
+            }
+            if families <= KEEP_DISKS:
+                if workload.name == "sessions" or self._quorums_overlap():
+                    guaranteed["sessions"] = self._sessions()
+                guaranteed["durability"] = {"w": o.w, "pw": o.pw}
+        else:
+            # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
+            # timestamp may not be the last one written.
+            skewed = not test.world.simulated or "clock" in families
+            guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
+            # If clocks differ and a disk is lost, a deleted value may return.
+            if not skewed or not LOSE_DISKS & families:
+                guaranteed["resurrection"] = True
+        guaranteed["convergence"] = self._convergence()
+        if LOSE_DISKS & families and (o.read_repair != "blocking" or o.r < o.w):
+            # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
+            # the set.
+            guaranteed.pop("set_full", None)
+        if test.unrestricted and families & set(DESTRUCTIVE):
+            for name in LOSSES:
+                guaranteed.pop(name, None)
+        return guaranteed
+
+    def _convergence(self) -> dict[str, Any]:
+        """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
+        o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
+        guaranteed: dict[str, Any] = {
+            "after": self._converges_after(),
+            "bound_seconds": test.recovery_time_seconds,
+            "comes_to_rest": o.anti_entropy,
+        }
+        if o.mixed_hashes:
+            guaranteed["same_hashes"] = False
+        if test.convergence_max_seconds is not None:
+            guaranteed["seconds_max"] = test.convergence_max_seconds
+        if o.reap_after_seconds <= test.time_seconds + CLOCK_SKEW_SECONDS_MAX:
+            # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
+            # replica.
+            guaranteed |= {"reaps": True, "comes_to_rest": False}
+        if self.database.replication.converges:
+            guaranteed["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
+        if "membership" in families:
+            # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a
+            # replaced node has stored are lost.
+            guaranteed |= {"delivery": False, "one_ring": True}
+        if LOSE_DISKS & families:
+            # Hints on a lost disk are never delivered.
+            guaranteed["delivery"] = False
+        return guaranteed
+
+    def _converges_after(self) -> str:
+        """Returns the mechanism that makes the home replicas of a key agree.
+
+        Without anti-entropy, the replicas agree after a read of the key, or after the delivery of hints.
+        """
+        o = self.database.settings
+        if self.database.replication.converges:
+            return "anti-entropy"
+        if o.read_repair != "off":
+            return "full-read"
+        # Hints are lost when a node is replaced. But if membership changes are the only faults, there are hardly any
+        # hints to lose.
+        families = set(self.database.test.families)
+        unharmed = {"partition", "network", "pause", "clock", "client"}
+        hints_survive = families <= unharmed or families == {"membership"}
+        return "handoff" if o.hinted_handoff and o.sloppy and hints_survive else "delivery"
+
+    def _sessions(self) -> dict[str, Any]:
+        """Returns the settings that decide which session guarantees the store gives."""
+        o = self.database.settings
+        return {
+            **{quorum: getattr(o, quorum) for quorum in ("n", "r", "w", "pr", "pw")},
+            "strict": not (o.sloppy and o.hinted_handoff),
+            "blocking": o.read_repair == "blocking",
+            "regular": True,
+        }
+
+    def _quorums_overlap(self) -> bool:
+        """Whether every read reaches a home replica with the latest acknowledged write."""
+        o = self.database.settings
+        strict = not (o.sloppy and o.hinted_handoff)
+        read, write = (max(o.pr, o.r), max(o.pw, o.w)) if strict else (o.pr, o.pw)
+        return read + write > o.n
+
+
 class Dynamo(Database, Simulated):
     """The built-in Dynamo-style store."""
 
     client = DynamoClient
-    inspector = DynamoInspector
-    workloads = ("cart", "set", "register", "sessions", "deletes", "api")
     port = HTTP_PORT
-    health_path = "/ping"
-    metrics_path = "/metrics"
-    data_mb = 512
-    start_seconds = 180.0
-    restart_seconds = 20.0
-    last_read_seconds = 10.0
-    read_every_node = False  # the inspector reads each replica, and each final read asks all of them
-    survives = DAMAGES
-    logs_only_bugs = True
-    expected_exits = tuple(
-        ExpectedExit(fault, log)
-        for fault in ("fsync", "disk-full")
-        for log in ("the log is broken", "left the log in doubt", "cannot recover from the data directory")
+    deployment = Deployment(health_path="/ping", data_mb=512)
+    timing = Timing(start_seconds=180.0, restart_seconds=20.0, last_read_seconds=10.0)
+    diagnostics = Diagnostics(inspector=DynamoInspector, metrics_path="/metrics", logs_only_bugs=True)
+    tolerance = Tolerance(
+        survives=DAMAGES,
+        expected_exits=tuple(
+            ExpectedExit(fault, log)
+            for fault in ("fsync", "disk-full")
+            for log in (
+                "the log is broken",
+                "left the log in doubt",
+                "cannot recover from the data directory",
+            )
+        ),
     )
+    choices = DynamoChoices()
+    replication = DynamoReplication()
+    releases = DynamoReleases()
+    membership = DynamoMembership()
+    checks = DynamoChecks()
 
     def __init__(self, **chosen: Any) -> None:
         super().__init__(**chosen)
-        self.settings = o = struct_of(DynamoOptions, self.chosen)
-        self.replicas = o.n
+        self.settings = o = struct_of(DynamoOptions, self.choices.chosen)
+        self.replication.replicas = o.n
         # Nodes with different hash functions do not compare their trees, so their differences remain.
-        self.converges = o.anti_entropy and not o.mixed_hashes
-
-    @classmethod
-    def options(cls) -> Mapping[str, Option]:
-        return {o.key: o for o in options_of(DynamoOptions)} | rare_branches.constant_options()
-
-    @property
-    def copies_min(self) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
-        return self.settings.copies_min(self.test)
+        self.replication.converges = o.anti_entropy and not o.mixed_hashes
 
     @cached_property
     def constants(self) -> dict[str, int]:
@@ -99,20 +238,13 @@ class Dynamo(Database, Simulated):
             drawn.pop("config.log_segment_bytes", None)  # the user's choice has priority
         if test.creeping_rot:  # such a run loses data unless disk checks are fast
             drawn = {name: value for name, value in drawn.items() if name not in rare_branches.LOG}
-        return drawn | rare_branches.constants_among(self.chosen)
-
-    @property
-    def drawn(self) -> Mapping[str, Any]:
-        return {**self.constants, "draw_constants": False}
+        return drawn | rare_branches.constants_among(self.choices.chosen)
 
     def problems(self) -> Iterator[str]:
         world = self.test.world
         if isinstance(world, RealWorld) and world.uses_images(self):
             yield "these nodes do not run the built-in store, so they need a client: add --client FILE (see `sunder docs your-database`)"
         yield from self.settings.problems(self.test)
-
-    async def change_members(self, cluster: Cluster, change: RingFault) -> Evidence:
-        return await RingOperator(cluster.world).inject(change)
 
     # Real nodes
 
@@ -121,15 +253,16 @@ class Dynamo(Database, Simulated):
 
     def files(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, bytes | Path]:
         peers = {each.name: f"{each.address}:{PEER_PORT}" for each in nodes}
+        upgrade_to = self.releases.upgrade_to
         return {
             CONFIG: msgspec.json.encode(self.config(node.name, peers)),
             # If the run has a planted bug, `store` is the copy with this bug.
             f"{CODE}/sunder/store": Path(store.__file__).parent,
-            **({f"{NEXT}/sunder/store": Path(self.upgrade_to) / "store"} if self.upgrade_to else {}),
+            **({f"{NEXT}/sunder/store": Path(upgrade_to) / "store"} if upgrade_to else {}),
         }
 
     def environment(self, node: Node, nodes: Sequence[Node]) -> Mapping[str, str]:
-        code = NEXT if self.release else CODE
+        code = NEXT if self.releases.release else CODE
         return {
             VERSION: code,
             "PYTHONPATH": f"{SITE}:{code}",
@@ -137,11 +270,6 @@ class Dynamo(Database, Simulated):
             "PYTHONFAULTHANDLER": "1",
             "PYTHONDONTWRITEBYTECODE": "1",
         }
-
-    @property
-    def releases(self) -> list[str]:
-        """There are none, because `upgrade_to` is a checkout, of which `files` copies only the store."""
-        return []
 
     # Simulated nodes
 
@@ -185,102 +313,6 @@ class Dynamo(Database, Simulated):
             **fields,
         )
         return msgspec.structs.replace(config, **rare_branches.constants_in_config(self.constants))
-
-    def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
-        o, test, families = self.settings, self.test, set(self.test.families)
-        if workload.name == "api":
-            return {"api": describe_api(self)} if o.mode == "siblings" and families <= KEEP_DISKS else {}
-        guaranteed: dict[str, Any] = {}
-        if o.mode == "siblings":
-            guaranteed |= {
-                "lost_writes": "causal",
-                "siblings": True,
-                "resurrection": True,
-                "set_full": True,
-                "cart": True,
-            }
-            if families <= KEEP_DISKS:
-                if workload.name == "sessions" or self._quorums_overlap():
-                    guaranteed["sessions"] = self._sessions()
-                guaranteed["durability"] = {"w": o.w, "pw": o.pw}
-        else:
-            # On real nodes and after clock faults, the nodes' clocks may differ. If so, the value with the newest
-            # timestamp may not be the last one written.
-            skewed = not test.world.simulated or "clock" in families
-            guaranteed["lost_writes"] = "lww-skewed" if skewed else "lww"
-            # If clocks differ and a disk is lost, a deleted value may return.
-            if not skewed or not LOSE_DISKS & families:
-                guaranteed["resurrection"] = True
-        guaranteed["convergence"] = self._convergence()
-        if LOSE_DISKS & families and (o.read_repair != "blocking" or o.r < o.w):
-            # An element may vanish after a read, if its only copies were on disks that are lost later. So do not judge
-            # the set.
-            guaranteed.pop("set_full", None)
-        if test.unrestricted and families & set(DESTRUCTIVE):
-            for name in LOSSES:
-                guaranteed.pop(name, None)
-        return guaranteed
-
-    def _convergence(self) -> dict[str, Any]:
-        """Returns the guarantee for the checker `convergence`: when all home replicas of a key must agree."""
-        o, test, families = self.settings, self.test, set(self.test.families)
-        guaranteed: dict[str, Any] = {
-            "after": self._converges_after(),
-            "bound_seconds": test.recovery_time_seconds,
-            "comes_to_rest": o.anti_entropy,
-        }
-        if o.mixed_hashes:
-            guaranteed["same_hashes"] = False
-        if test.convergence_max_seconds is not None:
-            guaranteed["seconds_max"] = test.convergence_max_seconds
-        if o.reap_after_seconds <= test.time_seconds + CLOCK_SKEW_SECONDS_MAX:
-            # Anti-entropy may find differences forever, because a replica can get a removed tombstone back from another
-            # replica.
-            guaranteed |= {"reaps": True, "comes_to_rest": False}
-        if self.converges:
-            guaranteed["digests_seconds"] = DIGESTS_INTERVALS * o.anti_entropy_interval_seconds
-        if "membership" in families:
-            # Some hints never reach their target: hints for a node that has left go to other nodes, and hints that a
-            # replaced node has stored are lost.
-            guaranteed |= {"delivery": False, "one_ring": True}
-        if LOSE_DISKS & families:
-            # Hints on a lost disk are never delivered.
-            guaranteed["delivery"] = False
-        return guaranteed
-
-    def _converges_after(self) -> str:
-        """Returns the mechanism that makes the home replicas of a key agree.
-
-        Without anti-entropy, the replicas agree after a read of the key, or after the delivery of hints.
-        """
-        o = self.settings
-        if self.converges:
-            return "anti-entropy"
-        if o.read_repair != "off":
-            return "full-read"
-        # Hints are lost when a node is replaced. But if membership changes are the only faults, there are hardly any
-        # hints to lose.
-        families = set(self.test.families)
-        unharmed = {"partition", "network", "pause", "clock", "client"}
-        hints_survive = families <= unharmed or families == {"membership"}
-        return "handoff" if o.hinted_handoff and o.sloppy and hints_survive else "delivery"
-
-    def _sessions(self) -> dict[str, Any]:
-        """Returns the settings that decide which session guarantees the store gives."""
-        o = self.settings
-        return {
-            **{quorum: getattr(o, quorum) for quorum in ("n", "r", "w", "pr", "pw")},
-            "strict": not (o.sloppy and o.hinted_handoff),
-            "blocking": o.read_repair == "blocking",
-            "regular": True,
-        }
-
-    def _quorums_overlap(self) -> bool:
-        """Whether every read reaches a home replica with the latest acknowledged write."""
-        o = self.settings
-        strict = not (o.sloppy and o.hinted_handoff)
-        read, write = (max(o.pr, o.r), max(o.pw, o.w)) if strict else (o.pr, o.pw)
-        return read + write > o.n
 
 
 LOSE_DISKS = frozenset(("wipe", "rollback", "rot"))

@@ -8,6 +8,7 @@ from typing import Any
 from sunder.harness.common.options import struct_of
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS, Inspector
+from sunder.harness.core.parts import Choices, Replication
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
@@ -30,7 +31,7 @@ class DynamoInspector(Inspector):
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
         super().__init__(cluster, recorder)
         self._world = cluster.world
-        self._options = struct_of(DynamoOptions, cluster.database.chosen)
+        self._options = struct_of(DynamoOptions, Choices.of(cluster.database).chosen)
         self._probes = self._open_probes(PROBE)
         self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
         self._ranges: dict[str, list[str]] = {}
@@ -94,7 +95,9 @@ class DynamoInspector(Inspector):
         """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""
         if not await self._has_no_hints():
             return False
-        must_agree = self.cluster.database.converges or self.cluster.test.convergence_max_seconds
+        must_agree = (
+            Replication.of(self.cluster.database).converges or self.cluster.test.convergence_max_seconds
+        )
         return not must_agree or await self._find_differing_ranges() == set()
 
     def after_recovery(self) -> None:

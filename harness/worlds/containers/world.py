@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core import declaration
 from sunder.harness.core.database import Database
+from sunder.harness.core.parts import Deployment, Timing
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Check, Diagnosis, Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
-from sunder.harness.worlds.nodes.world import RealWorld, has_program
+from sunder.harness.worlds.nodes.world import RealWorld
 from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
@@ -56,8 +58,11 @@ class ContainerWorld(RealWorld):
             return {}
         from sunder.harness.worlds.containers import roles
 
-        named = [*(f"{name}={role}" for name, role in database.roles.items()), *(self.roles or ())]
-        return roles.choose_roles(self.read_project(database), database.client_port, named)
+        named = [
+            *(f"{name}={role}" for name, role in Deployment.of(database).roles.items()),
+            *(self.roles or ()),
+        ]
+        return roles.choose_roles(self.read_project(database), database.port, named)
 
     def name_nodes(self, database: Database) -> tuple[str, ...]:
         roles = self.choose_roles(database)
@@ -82,13 +87,13 @@ class ContainerWorld(RealWorld):
     def problems(self, test: Test) -> Iterator[str]:
         yield from super().problems(test)
         name = test.database.name
-        if test.database.start_order != "together" and self.find_compose_file(test.database):
+        if Deployment.of(test.database).start_order != "together" and self.find_compose_file(test.database):
             yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {name}"
 
     def missing(self, database: Database) -> Iterator[str]:
         if self.roles and self.find_compose_file(database) is None:
             yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"
-        if not (has_program(database) or self.uses_images(database)):
+        if not (declaration.has_program(database) or self.uses_images(database)):
             remedy = "add --compose FILE or --containers NAMES, or `image` to its class"
             yield f"{database.name} does not say where its nodes come from: {remedy}"
 
@@ -101,15 +106,15 @@ class ContainerWorld(RealWorld):
         options: dict[str, Any] = {
             "families": test.needed_families,
             "leave_running": keep,
-            "isolated": database.isolated,
+            "isolated": Deployment.of(database).isolated,
             "data": database.data,
-            "data_mb": database.data_mb,
+            "data_mb": Deployment.of(database).data_mb,
         }
         if not (roles := self.choose_roles(database)):
             running = self.finds_running_nodes(database)
             return ForeignContainers(test.nodes, tools, folder, running=running, **options)
         options |= {
-            "start_seconds": database.start_seconds,
+            "start_seconds": Timing.of(database).start_seconds,
             "has_template": test.workload.name == TEMPLATE.name,
         }
         return ComposeContainers(self.read_project(database), roles, tools, folder, **options)
@@ -158,7 +163,7 @@ class Docker(ContainerWorld):
                 folder,
                 families=test.needed_families,
                 leave_running=keep,
-                isolated=database.isolated,
+                isolated=Deployment.of(database).isolated,
             )
         provider.stays_reachable = keep
         # The containers of a user must lose their faults at the end, and they stay anyway.

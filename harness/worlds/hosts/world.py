@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core import declaration
 from sunder.harness.core.database import Database
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis
-from sunder.harness.worlds.nodes.world import RealWorld, has_program
+from sunder.harness.worlds.nodes.world import RealWorld
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.provider import Provider
@@ -44,7 +45,7 @@ class Ssh(RealWorld):
     def missing(self, database: Database) -> Iterator[str]:
         if self.hosts is None:
             yield NO_HOSTS
-        if not (has_program(database) or database.start):
+        if not (declaration.has_program(database) or database.start):
             yield f"{database.name} does not say how hosts start it: add `start` and `stop`, such as `systemctl start {database.name}`"
 
     def provide(self, test: Test, folder: Path) -> Provider:

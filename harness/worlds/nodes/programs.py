@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core import declaration
 from sunder.harness.core.client import Node, describe
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DIRECTORY
+from sunder.harness.core.parts import Deployment, Diagnostics, Membership, Releases, Timing
 from sunder.harness.core.transport import build_request
 from sunder.harness.core.world import Unsupported
 from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, ENDED, RunningNode, connection_problem
@@ -70,61 +73,68 @@ class Programs:
             return Program(
                 port=0,
                 ready=connection_problem,
-                start_seconds=database.start_seconds,
-                restart_seconds=database.restart_seconds,
+                start_seconds=Timing.of(database).start_seconds,
+                restart_seconds=Timing.of(database).restart_seconds,
             )
-        nodes = tuple(Node(name, address, database.client_port) for name, address in addresses.items())
+        nodes = tuple(Node(name, address, database.port) for name, address in addresses.items())
         own = next(each for each in nodes if each.name == node)
         files, trees = self._call(self._files, own, nodes)
         return Program(
             start=database.start if self.world.finds_running_nodes(database) else "",
             stop=database.stop,
-            logs=tuple(database.logs),
+            logs=tuple(Diagnostics.of(database).logs),
             image=database.image,
             command=self._command(own, nodes),
             environment=self._environment(own, nodes),
             trees=self._release_trees() | trees,
             files=files,
             directory=database.data or DIRECTORY,
-            directory_mb=database.data_mb,
-            port=database.client_port,
+            directory_mb=Deployment.of(database).data_mb,
+            port=database.port,
             ready=self._readiness(node),
-            scrape=build_request("GET", database.metrics_path, node) if database.metrics_path else b"",
+            scrape=build_request("GET", Diagnostics.of(database).metrics_path, node)
+            if Diagnostics.of(database).metrics_path
+            else b"",
             after=self._starts_after(node, [*addresses]),
-            start_seconds=database.start_seconds,
-            restart_seconds=database.restart_seconds,
+            start_seconds=Timing.of(database).start_seconds,
+            restart_seconds=Timing.of(database).restart_seconds,
             another=lambda version: self._upgrade(version).build(node, addresses),
-            joining=lambda members, number: self._with(joins=number).build(node, members),
+            joining=lambda members, number: self._join(number).build(node, members),
         )
 
-    def _with(self, **attributes: Any) -> Programs:
-        return replace(self, database=self.database.replace(**attributes))
+    def _join(self, number: int) -> Programs:
+        database = copy(self.database)
+        Membership.of(database).joins = number
+        return replace(self, database=database)
 
     def _upgrade(self, version: str) -> Programs:
         """Returns the programs of another version. Raises Unsupported if the user did not name this version."""
         if problem := self.world.upgrade_problem(self.database, version):
             raise Unsupported(problem)
+        database = copy(self.database)
         if version:
-            return self._with(version=self.database.options()["version"].read(version))
-        return self._with(release=self.database.upgrade_to)
+            vars(database)["version"] = declaration.list_options(type(database))["version"].read(version)
+        else:
+            Releases.of(database).release = Releases.of(database).upgrade_to
+        return replace(self, database=database)
 
     def _command(self, own: Node, nodes: Sequence[Node]) -> str | Sequence[str]:
         database = self.database
         command = self._call(database.command, own, nodes)
-        if not database.arguments:
+        if not Releases.of(database).arguments:
             return _together(command) if isinstance(command, Mapping) else command
         if not isinstance(command, str):
             raise UsageError(
                 f"{database.name} has no single command to which `arguments` could be added: leave them out"
             )
-        return f"{command} {database.arguments}"
+        return f"{command} {Releases.of(database).arguments}"
 
     def _environment(self, own: Node, nodes: Sequence[Node]) -> dict[str, str]:
         database = self.database
         usual = {} if self.world.uses_images(database) else dict(JAVA)
-        usual[VERSION] = f"{database.release or getattr(database, 'version', '')}"
-        if database.release in self._releases:
-            place = f"{RELEASES}/{self._releases.index(database.release)}"
+        usual[VERSION] = f"{Releases.of(database).release or getattr(database, 'version', '')}"
+        if Releases.of(database).release in self._releases:
+            place = f"{RELEASES}/{self._releases.index(Releases.of(database).release)}"
             usual["PATH"] = f"{place}/bin:{place}:{PATH}"
         return {**usual, **self._call(database.environment, own, nodes)}
 
@@ -153,7 +163,7 @@ class Programs:
 
     def _starts_after(self, node: str, nodes: Sequence[str]) -> str:
         """Returns the node that must accept clients before this one starts, or ""."""
-        position, order = nodes.index(node), self.database.start_order
+        position, order = nodes.index(node), Deployment.of(self.database).start_order
         if not position or order == "together":
             return ""
         return nodes[position - 1 if order == "one-by-one" else 0]
@@ -164,7 +174,7 @@ class Programs:
             closed = await connection_problem(address, port)
             return closed or await self.cluster.explain_obstacle(Node(node, address, port))
 
-        path = self.database.health_path
+        path = Deployment.of(self.database).health_path
         check = answers_http(build_request("GET", path, node)) if path else connects
 
         async def ready(address: str, port: int) -> str:
@@ -177,7 +187,7 @@ class Programs:
 
     @property
     def _releases(self) -> list[str]:
-        return self.cluster.database.releases
+        return Releases.of(self.cluster.database).release_folders
 
     def _release_trees(self) -> dict[str, Path]:
         found = {f"{RELEASES}/{i}": Path(folder).resolve() for i, folder in enumerate(self._releases)}
@@ -189,7 +199,7 @@ class Programs:
         """Raises UsageError if the folders of the releases do not contain the programs that a node runs."""
         if not self._releases:
             return
-        name, release = self.database.name, self.database.release
+        name, release = self.database.name, Releases.of(self.database).release
         printed = (await node.remote.run("readlink /proc/[0-9]*/exe")).output.split()
         places = tuple(f"{tree}/" for tree in self._release_trees())
         if release and not any(path.startswith(places) for path in printed):

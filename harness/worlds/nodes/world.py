@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, ClassVar
 from sunder.harness.common import processes, scratch
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
+from sunder.harness.core.parts import Deployment, Diagnostics, Releases
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import WorkerLauncher, World
 from sunder.harness.judging import run_files
@@ -58,7 +60,7 @@ class RealWorld(World):
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
 
-        collects = bool(database.collect) and folder is not None
+        collects = bool(Diagnostics.of(database).collect) and folder is not None
         folder = folder or scratch.until_exit("run")
         provider, client, clients = self.provide(test, folder), cluster.client, None
         if issubclass(client, ProcessClient):
@@ -66,9 +68,13 @@ class RealWorld(World):
             launcher = client.make_launcher(surroundings)
             clients = ClientProcesses(client, launcher, test.concurrency, only_workers=False)
         elif "client" in test.families:
-            clients = fork_clients(database.client_type(), database.client_options, test.concurrency)
+            clients = fork_clients(
+                type(database).client, declaration.list_client_options(database), test.concurrency
+            )
         must_continue = self.finds_running_nodes(database) or self.restarts_nodes or provider.stays_reachable
-        collection = Collection(database.collect, folder / run_files.COLLECTED, stops_nodes=not must_continue)
+        collection = Collection(
+            Diagnostics.of(database).collect, folder / run_files.COLLECTED, stops_nodes=not must_continue
+        )
         world = NodesWorld(
             test.nodes,
             programs.build,
@@ -86,18 +92,18 @@ class RealWorld(World):
         from sunder.harness.worlds.nodes.client_processes import ProcessClient
         from sunder.harness.worlds.nodes.forked_clients import ForkServer
 
-        if self.deterministic or issubclass(database.client_type(), ProcessClient):
+        if self.deterministic or issubclass(database.client, ProcessClient):
             return None
-        return ForkServer(database.client_type(), database.client_options)
+        return ForkServer(type(database).client, declaration.list_client_options(database))
 
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name
         is_given = self.uses_images(database) or self.finds_running_nodes(database)
         for option in ("release", "upgrade_to", "arguments"):
-            if is_given and getattr(database, option):
+            if is_given and getattr(Releases.of(database), option):
                 yield f"{option} has no effect on nodes that come from an image or are already running: leave it out"
         for option in ("release", "upgrade_to"):
-            if (folder := getattr(database, option)) and not Path(folder).is_dir():
+            if (folder := getattr(Releases.of(database), option)) and not Path(folder).is_dir():
                 yield f"there is no folder {folder} for the option {option}: unpack a release of {name} there"
         if "membership" in test.families and not (
             self.starts_programs(database) and (database.data or not self.uses_images(database))
@@ -110,32 +116,35 @@ class RealWorld(World):
             yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
         if "client" in test.families and not (self.moves_controller or processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
-        if not database.client_port and test.workload.name != TEMPLATE.name:
+        if not database.port and test.workload.name != TEMPLATE.name:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
-        if self.nodes < database.nodes_min and self.starts_programs(database):
-            yield f"{name} needs at least {database.nodes_min} nodes: add --nodes {database.nodes_min}"
-        if self.nodes > (database.nodes_max or self.nodes) and self.starts_programs(database):
-            yield f"{name} cannot have {self.nodes} nodes: add --nodes {database.nodes_max}"
-        if test.preload_mb > database.data_mb and self.is_disposable and database.data:
-            yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` of {name}"
+        if self.nodes < Deployment.of(database).nodes_min and self.starts_programs(database):
+            yield f"{name} needs at least {Deployment.of(database).nodes_min} nodes: add --nodes {Deployment.of(database).nodes_min}"
+        if self.nodes > (Deployment.of(database).nodes_max or self.nodes) and self.starts_programs(database):
+            yield f"{name} cannot have {self.nodes} nodes: add --nodes {Deployment.of(database).nodes_max}"
+        if test.preload_mb > Deployment.of(database).data_mb and self.is_disposable and database.data:
+            yield f"{test.preload_mb} MB do not fit into the data directory: increase `data_mb` in the `sunder.Deployment` of {name}"
 
     def missing(self, database: Database) -> Iterator[str]:
-        if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):
+        if not (
+            declaration.has_program(database)
+            or self.uses_images(database)
+            or self.finds_running_nodes(database)
+        ):
             yield f"{database.name} does not say which program its nodes run in the world {self.name}: add `command` to its class"
 
     def upgrade_problem(self, database: Database, version: str) -> str:
         if not self.starts_programs(database):
             return "sunder can upgrade only nodes that it starts from `image` or `command`"
-        known = database.options().get("version")
+        known = declaration.list_options(type(database)).get("version")
         if not version:
             needed = "an upgrade needs the new version: add --option upgrade_to=FOLDER"
-            return "" if database.upgrade_to else needed + (", or `version` to the fault" if known else "")
+            return (
+                ""
+                if Releases.of(database).upgrade_to
+                else needed + (", or `version` to the fault" if known else "")
+            )
         if known is None:
             return f"{database.name} has no option `version` in its class: add --option upgrade_to=FOLDER instead"
         choices = [str(each) for each in known.form.choices]
         return "" if version in choices else str(refuse_unknown("version", version, choices))
-
-
-def has_program(database: Database) -> bool:
-    """Whether the class of a database says which program its nodes run."""
-    return bool(database.packages) or database.defines("command")

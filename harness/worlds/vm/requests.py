@@ -14,6 +14,7 @@ from sunder.harness.config import own_files, plugins
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
+from sunder.harness.core.parts import Deployment, Releases
 from sunder.harness.core.plan import FOREVER, list_seeds
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
@@ -129,10 +130,11 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
             alone, ids, _ = images.find_images(Project(services={"": {"image": system.image}}))
             image, project = alone.services[""]["image"], None
     mounted |= {
-        name if Path(name).is_absolute() else _place(Path(name)): Path(name) for name in system.releases
+        name if Path(name).is_absolute() else _place(Path(name)): Path(name)
+        for name in Releases.of(system).release_folders
     }
     content = Content(
-        (*system.packages, *system.tools),
+        (*system.packages, *Deployment.of(system).tools),
         settings.system,
         tuple(ids.items()),
         plugins.requirements(),

@@ -35,7 +35,7 @@ class Emulator(ContainerWorld):
             from sunder.harness.worlds.vm.doctor import NO_POINTS
 
             yield NO_POINTS
-        if issubclass(test.database.client_type(), ProcessClient):
+        if issubclass(test.database.client, ProcessClient):
             yield "the emulated machine runs only clients that are written in Python: use --world docker"
         yield from super().problems(test)
 

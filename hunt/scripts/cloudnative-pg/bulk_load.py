@@ -9,7 +9,7 @@ import sunder
 class CloudNativePg(sunder.Database):
     port = 5432
     guarantees = {"append": "serializable"}
-    last_read_seconds = 60.0
+    timing = sunder.Timing(last_read_seconds=60.0)
 
     def formed(self, cluster):
         return sum(cluster.connect(node).leader() for node in cluster.nodes) == 1

@@ -237,8 +237,7 @@ def test_a_system_without_a_driver_does_not_stop_the_others(monkeypatch: pytest.
 
 def test_a_campaign_can_test_a_system_of_a_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     Path("own_store.py").write_text(
-        "from sunder.harness.databases.txdb import Txdb\n"
-        "class Own(Txdb):\n    name = 'own'\n    description = 'my store'\n"
+        "from sunder.harness.databases.txdb import Txdb\nclass Own(Txdb):\n    name = 'own'\n"
     )
     monkeypatch.setenv(plugins.VARIABLE, "")
     plugins.load("own_store.py")
@@ -251,8 +250,7 @@ def test_a_campaign_can_test_a_system_of_a_plugin(monkeypatch: pytest.MonkeyPatc
 def test_running_containers_are_only_for_the_system_that_needs_them(monkeypatch: pytest.MonkeyPatch) -> None:
     class Own(sunder.Database):
         port = 1
-        client = sunder.Client
-        workloads = ("register",)
+        client = type("Client", (sunder.Client,), {"workloads": ("register",)})
 
     monkeypatch.setitem(DATABASES, "own", Own)
     mixed = plan_with(containers="a,b,c", systems=["own", "etcd", "dynamo"], workloads="register")

@@ -14,6 +14,7 @@ from sunder.databases import Etcd
 from sunder.harness.campaign.reach import list_situations
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
+from sunder.harness.core import declaration
 from sunder.harness.core.cluster.backup import Backup
 from sunder.harness.core.plan import plan_faults
 from sunder.nemeses import MEMBERSHIP
@@ -66,9 +67,11 @@ class Client(sunder.Client):
 
 
 class Tiny(sunder.Database, sunder.Simulated):
-    read_every_node = False
-    waived = {"formation": "all nodes share one disk"}
-    excluded_faults = {name: "it has no such part" for name in ("partition", "network", "clock", "disk-full", "slow-disk", "client")}
+    replication = sunder.Replication(read_every_node=False)
+    checks = sunder.Checks(waived={"formation": "all nodes share one disk"})
+    tolerance = sunder.Tolerance(
+        excluded_faults={name: "it has no such part" for name in ("partition", "network", "clock", "disk-full", "slow-disk", "client")},
+    )
     defect = sunder.option("what is wrong", "none", "loses", "typo", "refuses", "idle")
     warm_up_ms = sunder.option("time without service after a restart", 0)
     segment = sunder.option("entries in a segment", 1000, varies=(10,))
@@ -187,7 +190,7 @@ def test_a_fault_at_a_point_is_aimed_at_an_operation_that_repeats() -> None:
 def test_each_run_in_rounds_leaves_out_other_operations() -> None:
     words = ["run", "--system", "etcd", "--nemesis", "kill,maintenance", "--dry-run"]
     plans = [printed([*words, "--seed", str(seed)]).out for seed in range(8)]
-    uses = [sum(name in plan for plan in plans) for name in Etcd.list_maintenance()]
+    uses = [sum(name in plan for plan in plans) for name in declaration.list_maintenance(Etcd)]
     assert 0 < min(uses) < len(plans)
 
 
@@ -309,7 +312,7 @@ def test_a_campaign_needs_exactly_one_thing_to_test() -> None:
 
 def test_a_campaign_for_a_named_database_uses_all_its_workloads() -> None:
     lines = printed(["campaign", "--system", "dynamo", "--budget", "1m", "--dry-run"]).out.splitlines()
-    assert len(lines) == len(DATABASES["dynamo"].workloads)
+    assert len(lines) == len(declaration.list_workloads(DATABASES["dynamo"]))
     assert all("nemesis=all" in line and "vary=all" in line for line in lines)
 
 

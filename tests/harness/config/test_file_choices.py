@@ -19,6 +19,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.core import declaration
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import inputs
 from sunder.harness.results import run_folder
@@ -45,7 +46,7 @@ EVIL: dict[str, Any] = {
 
 def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
     own = {o.key for o in OPTIONS if not o.by_file}
-    own |= {"options" for o in DATABASES["dynamo"].options().values() if not o.by_file}
+    own |= {"options" for o in declaration.list_options(DATABASES["dynamo"]).values() if not o.by_file}
     assert own == EVIL.keys() - {"faults"}, "add a value for the new setting to EVIL"
     texts = {o.name for o in OPTIONS if o.by_file and o.form.metavar == "FILE"}
     assert not texts

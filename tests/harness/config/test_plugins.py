@@ -120,7 +120,9 @@ def test_a_plugin_system_has_a_name(at_home: Path) -> None:
     own = ("run", "--plugin", "own_system.py", "--system", "own-system")
     told = printed([*own, "--nemesis", "kill", "--time", "9s", "--seed", "1", "--dry-run"]).out
     assert "fault: kill" in told
-    assert "its class has no methods `leave` and `join`" in refused([*own, "--nemesis", "membership"])
+    assert "it has no `sunder.Membership` with `leave` and `join`" in refused(
+        [*own, "--nemesis", "membership"]
+    )
     assert "real nodes only" in refused([*own, "--world", "sim"])
 
 

@@ -157,4 +157,4 @@ class LogStore(sunder.Database, sunder.Simulated):
 
 class EventualLogStore(LogStore):
     guarantees = {"register": "no lost writes, converges within 10 s"}  # noqa: RUF012
-    protected = ("n1",)
+    tolerance = sunder.Tolerance(protected=("n1",))

@@ -90,7 +90,9 @@ class Client(sunder.Client):
 
 class Defective(sunder.Database):
     client = Client
-    expected_exits = (sunder.ExpectedExit("pause", "lease has expired", after_seconds=3),)
+    tolerance = sunder.Tolerance(
+        expected_exits=(sunder.ExpectedExit("pause", "lease has expired", after_seconds=3),),
+    )
 
     def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str | Mapping[str, str]:
         defect = {"n2": "recovery", "n3": "alarms", "n4": "exits", "n5": "fenced"}.get(node.name)

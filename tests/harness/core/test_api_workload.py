@@ -99,8 +99,8 @@ class Client(sunder.Client):
 
 
 class Table(sunder.Database, sunder.Simulated):
-    read_every_node = False
-    waived = {"formation": "all nodes share one table"}
+    replication = sunder.Replication(read_every_node=False)
+    checks = sunder.Checks(waived={"formation": "all nodes share one table"})
     term = revision = 0
     defect = sunder.option("what is wrong", *"none races shares forgets ignores random refuses masked busy throws hides".split())
     edition = sunder.option("the release", 1)

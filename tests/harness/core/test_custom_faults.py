@@ -67,10 +67,20 @@ from http.client import HTTPConnection
 import sunder
 
 
+class SmallBackups(sunder.Backups):
+    def back_up(self, cluster):
+        return self.database.first if self.database.old_backups else cluster.connect().ask("COPY", "/")
+
+    def restore(self, cluster, backup):
+        if self.database.restores:
+            cluster.connect().ask("POST", "/", backup)
+
+
 class Small(sunder.Database):
     packages = ("python3",)
     port = 8000
-    formation_seconds = 0.2  # the nodes share nothing, so waiting is useless
+    timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
+    backups = SmallBackups()
     restores = sunder.option("whether `restore` does anything", True)
     old_backups = sunder.option("each backup contains only the first data", False)
 
@@ -82,13 +92,6 @@ class Small(sunder.Database):
 
     def set_up(self, cluster):
         self.first = cluster.connect().ask("COPY", "/")
-
-    def back_up(self, cluster):
-        return self.first if self.old_backups else cluster.connect().ask("COPY", "/")
-
-    def restore(self, cluster, backup):
-        if self.restores:
-            cluster.connect().ask("POST", "/", backup)
 
 
 class ReadOnly(sunder.Fault):
@@ -297,7 +300,7 @@ def test_a_restore_must_bring_back_the_data_of_the_backup(
 
 def test_a_database_without_backups_refuses_the_fault(client: Path) -> None:
     problem = refused(["run", "--system", "redis", "--nodes", "3", "--nemesis", "backup"])
-    assert "redis does not say how to restore a backup: add `back_up` and `restore` to its class" in problem
+    assert "redis does not say how to restore a backup: add a `sunder.Backups` to its class" in problem
 
 
 @pytest.fixture

@@ -104,7 +104,7 @@ class Wire:
 
 def test_values_are_padded_to_the_requested_size() -> None:
     wire = Wire()
-    client = dynamo.Dynamo(value_bytes=3_000).chosen_client()
+    client = dynamo.Dynamo(value_bytes=3_000).client()
     client.transport = wire
     asyncio.run(client.open(Node("n1", "", 0)))
     asyncio.run(client.write("k", 7, None))

@@ -59,7 +59,7 @@ class Client(sunder.Client):
 
 class Toy(sunder.Database):
     client = Client
-    last_read_seconds = 10
+    timing = sunder.Timing(last_read_seconds=10)
 
     async def formed(self, cluster: sunder.Cluster) -> bool:
         return True
@@ -86,7 +86,7 @@ def session(
 
 
 class Uncompared(Toy):
-    read_every_node = False
+    replication = sunder.Replication(read_every_node=False)
 
 
 def recorded(session: Any) -> History:

@@ -41,17 +41,19 @@ class Toy(sunder.Database):
     """Keeps two copies of each key. `answers` says in turn whether all replicas agree."""
 
     client = sunder.Client
-    converges = True
+    replication = sunder.Replication(converges=True)
     answers: ClassVar = [False, True]
 
-    class inspector(sunder.Inspector):
+    class Repairs(sunder.Inspector):
         async def await_repairs(self, limit_ns: int) -> dict[str, object]:
             return {"ranges": [] if Toy.answers.pop(0) else ["0-1"]}
+
+    diagnostics = sunder.Diagnostics(inspector=Repairs)
 
 
 def nemesis_of(w: SimWorld, **more: Any) -> Nemesis:
     cluster, recorder = open_cluster(Toy(), w, **more), Recorder(MemoryJournal(Header()), w.now_ns)
-    return Nemesis(cluster, Toy.inspector(cluster, recorder), recorder, draws(0), (), ())
+    return Nemesis(cluster, Toy.Repairs(cluster, recorder), recorder, draws(0), (), ())
 
 
 async def done(nemesis: Nemesis, fault: Action) -> tuple[Op, Op]:

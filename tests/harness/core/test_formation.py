@@ -68,7 +68,7 @@ def formed(n3: Any, monkeypatch: pytest.MonkeyPatch, workload: str = "register")
     monkeypatch.setattr(Client, "n3", n3)
     monkeypatch.setattr(formation, "REFUSAL_S", 0)
     kind = database_of(Client)
-    kind.formation_seconds = 0.15
+    kind.timing = sunder.Timing(formation_seconds=0.15)  # pyright: ignore[reportAttributeAccessIssue]
     cluster = open_cluster(kind(), VirtualWorld(), workload)
     asyncio.run(cluster.begin())
     assert cluster.formation.first is not None
@@ -196,8 +196,8 @@ SYSTEM = f"""
 
 class Forwarding(sunder.Database):
     packages = ("python3",)
-    start_order = "first-alone"
-    formation_seconds = 2
+    deployment = sunder.Deployment(start_order="first-alone")
+    timing = sunder.Timing(formation_seconds=2)
 
     def command(self, node, nodes):
         return f"python3 server.py {{nodes[0].address if node.name == 'n2' else '-'}} ordered"

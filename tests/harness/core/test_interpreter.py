@@ -86,12 +86,14 @@ class Scene:
         self.behave = behave
         self.concurrency = concurrency
 
-        class Toy(sunder.Database):
-            client = sunder.Client
-
+        class ToyMembership(sunder.Membership):
             async def change_members(self, cluster: sunder.Cluster, fault: Any) -> Evidence:
                 assert change is not None
                 return await change(fault)
+
+        class Toy(sunder.Database):
+            client = sunder.Client
+            membership = ToyMembership()
 
         # The state of the cluster is recorded only if members change, because only then do heals have to be repeated.
         cluster = open_cluster(Toy(), self.world, unrestricted=True)

@@ -50,7 +50,7 @@ async def begin(client: type[sunder.Client], workload: str = "register", **optio
     """Returns a cluster of three nodes that looks for its leader. It does not wait for one, and writes nothing."""
 
     class Eager(sunder.Database):
-        read_every_node = False
+        replication = sunder.Replication(read_every_node=False)
 
         def formed(self, cluster: sunder.Cluster) -> bool:
             return True
@@ -90,7 +90,7 @@ def play(
     """
     monkeypatch.setattr(clusters, "LOOK_S", 0)
     monkeypatch.setattr(clusters, "REST_S", 0)
-    monkeypatch.setattr(sunder.Database, "formation_seconds", 0)  # these clients cannot write a marker
+    monkeypatch.setattr(sunder.Timing, "formation_seconds", 0)  # these clients cannot write a marker
     Replicated.says.clear()
 
     async def say(**answers: Any) -> None:
@@ -283,7 +283,7 @@ def test_a_standby_may_have_no_open_port(monkeypatch: pytest.MonkeyPatch) -> Non
     class Pair(sunder.Database):
         client = Replicated
         packages = ("pair",)
-        standbys_serve = False
+        replication = sunder.Replication(standbys_serve=False)
 
     async def problem(system: sunder.Cluster, node: str) -> str:
         with socket.create_server(("127.0.0.1", 0)) as server:

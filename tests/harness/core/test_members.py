@@ -56,29 +56,32 @@ def cluster_of(database: sunder.Database, nodes: dict[str, Any]) -> Cluster:
     return open_cluster(database, VirtualWorld(tuple(nodes), lambda _: Evidence(True, "", 0, 0), nodes))
 
 
+class OwnMembership(sunder.Membership):
+    def leave(self, _: Cluster, node: sunder.Node) -> None:
+        if not self.database.refuses:
+            self.database.listed.discard(node.name)
+
+    def join(self, _: Cluster, node: sunder.Node) -> None:
+        self.database.listed.add(node.name)
+
+    def joined(self, _: Cluster, node: sunder.Node) -> None:
+        if self.database.refuses:
+            raise RuntimeError("no quorum")
+        self.database.copied.add(node.name)
+
+    def members(self, _: Cluster) -> set[str]:
+        return self.database.listed
+
+
 class Database(sunder.Database):
     """A database that lists its members, and can forget to copy data to a new one."""
 
     client = sunder.Client
-    restart_seconds = 1.0
+    timing = sunder.Timing(restart_seconds=1.0)
+    membership = OwnMembership()
 
     def __init__(self) -> None:
         self.listed, self.copied, self.refuses = {"n1", "n2"}, set[str](), False
-
-    def leave(self, _: Cluster, node: sunder.Node) -> None:
-        if not self.refuses:
-            self.listed.discard(node.name)
-
-    def join(self, _: Cluster, node: sunder.Node) -> None:
-        self.listed.add(node.name)
-
-    def joined(self, _: Cluster, node: sunder.Node) -> None:
-        if self.refuses:
-            raise RuntimeError("no quorum")
-        self.copied.add(node.name)
-
-    def members(self, _: Cluster) -> set[str]:
-        return self.listed
 
 
 Inject = Callable[[Any], Awaitable[bool]]
@@ -199,10 +202,13 @@ def test_a_node_that_could_not_leave_leaves_before_it_joins() -> None:
 def test_another_node_confirms_that_a_node_has_joined() -> None:
     asked: list[str] = []
 
-    class Asked(Database):
+    class AskedMembership(OwnMembership):
         def members(self, cluster: Cluster) -> set[str]:
             asked.append(cluster.members[0].name)
-            return self.listed
+            return self.database.listed
+
+    class Asked(Database):
+        membership = AskedMembership()
 
     async def scene(_: Database, inject: Inject) -> None:
         assert await inject(Leave("n1"))
@@ -212,18 +218,21 @@ def test_another_node_confirms_that_a_node_has_joined() -> None:
     assert asked == ["n2", "n2"]
 
 
+class FollowingMembership(sunder.Membership):
+    def leave(self, cluster: Cluster, node: sunder.Node) -> None: ...
+
+    def join(self, cluster: Cluster, node: sunder.Node) -> None: ...
+
+
 class Following(sunder.Database):
     """A database whose nodes join the first node that they know."""
 
     client = sunder.Client
     port = 80
+    membership = FollowingMembership()
 
     def command(self, node: sunder.Node, nodes: Sequence[sunder.Node]) -> str:
         return f"join {nodes[0].name}"
-
-    def leave(self, cluster: Cluster, node: sunder.Node) -> None: ...
-
-    def join(self, cluster: Cluster, node: sunder.Node) -> None: ...
 
 
 def test_the_first_node_can_join_the_others() -> None:

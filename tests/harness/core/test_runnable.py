@@ -16,6 +16,7 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
 from sunder.harness.core.api.operations import find_signatures
+from sunder.harness.core.parts import Tolerance
 from sunder.harness.databases.txdb import TxdbClient
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay_in_test
@@ -85,7 +86,7 @@ def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
         time_limit(10 * SECOND, workload.generator(Options(signatures=find_signatures(TxdbClient)))),
         concurrency=5,
     )
-    impossible = DATABASES[usual_system(name)].excluded_faults
+    impossible = Tolerance.of(DATABASES[usual_system(name)]).excluded_faults
     settings = resolve(
         {
             "workload": name,

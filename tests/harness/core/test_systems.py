@@ -28,11 +28,13 @@ from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.common.options import Help, Option, options_of, struct_of
+from sunder.harness.common.options import Help, options_of, struct_of
 from sunder.harness.config.configuration import encode_settings, flags, resolve
 from sunder.harness.config.registry import DATABASES, database_of
+from sunder.harness.core import declaration
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.parts import Choices
 from sunder.harness.core.session import open_session
 from sunder.harness.core.world import Reply
 from sunder.harness.databases import etcd, redis
@@ -200,7 +202,7 @@ class NotElected(Dictionary):
 
 WITH_OPTIONS = type("Mine", (sunder.Database,), {"client": Misspelt, "acks": sunder.option("", "all")})(
     acks="1"
-).chosen_client
+).client
 
 
 @pytest.mark.parametrize("kind", [Misspelt, WrongArguments, WITH_OPTIONS])
@@ -305,7 +307,7 @@ def test_a_misspelt_or_removed_name_is_refused_with_the_right_one(base: type, na
 
 def test_a_class_describes_a_system_completely() -> None:
     shop = Shop()
-    assert (Shop.name, Shop.description, Shop.workloads) == (
+    assert (Shop.name, declaration.summarize(Shop), declaration.list_workloads(Shop)) == (
         "shop",
         "A shop's database.",
         ("register", "set", "cas-register"),
@@ -378,13 +380,13 @@ def test_programs_of_a_node_run_together_and_start_again_when_they_end(tmp_path:
 
 
 def test_a_cluster_needs_enough_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Shop, "nodes_min", 3)
+    monkeypatch.setattr(sunder.Deployment, "nodes_min", 3)
     assert problems_of(Shop(), world=sunder.Docker(nodes=3)) == []
     assert problems_of(Shop(), world=sunder.Docker(nodes=2)) == ["shop needs at least 3 nodes: add --nodes 3"]
 
 
 def test_a_server_without_replication_gets_one_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Shop, "nodes_max", 1)
+    monkeypatch.setattr(sunder.Deployment, "nodes_max", 1)
     monkeypatch.setitem(DATABASES.data, "shop", Shop)
     assert resolve({"system": "shop"}).nodes == 1
     assert problems_of(Shop(), world=sunder.Docker(nodes=2)) == ["shop cannot have 2 nodes: add --nodes 1"]
@@ -414,7 +416,7 @@ def test_only_the_built_in_store_runs_the_workloads_that_need_its_contexts() -> 
 
         write = add = remove = delete = read
 
-    assert database_of(Keys).workloads == ("register", "counter")
+    assert declaration.list_workloads(database_of(Keys)) == ("register", "counter")
 
 
 def obligations_of(database: type[sunder.Database], workload: str) -> set[str]:
@@ -427,15 +429,21 @@ def test_no_attribute_removes_an_obligation_without_a_waiver() -> None:
         guarantees: ClassVar = {"cas-register": "sequential, no lost writes"}
 
     class Sharded(Ordered):
-        replicas = 3
+        replication = sunder.Replication(replicas=3)
 
-    class Lenient(Ordered):
+    class LenientChecks(sunder.Checks):
         def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
             return {"sequential": True, "lost_writes": True, "logs": False}
 
-    class Silent(Ordered):
+    class Lenient(Ordered):
+        checks = LenientChecks()
+
+    class SilentChecks(sunder.Checks):
         def guarantees_by_checker(self, workload: Any) -> dict[str, Any]:
             return {"linearizability": False}
+
+    class Silent(Ordered):
+        checks = SilentChecks()
 
     usual = obligations_of(Ordered, "cas-register")
     assert {"sequential", "lost_writes", "formation", "log:n1", "node:n1"} <= usual
@@ -493,8 +501,10 @@ def test_a_world_cannot_have_a_field_that_a_saved_run_would_lose() -> None:
 
 
 def test_workloads_with_a_guarantee_come_first() -> None:
-    assert Ledger.workloads == ("wr", "append", "long-fork")
-    assert [name for name in Ledger.workloads if Ledger.lacks_guarantee(name)] == ["append", "long-fork"]
+    assert declaration.list_workloads(Ledger) == ("wr", "append", "long-fork")
+    assert [
+        name for name in declaration.list_workloads(Ledger) if declaration.lacks_guarantee(Ledger, name)
+    ] == ["append", "long-fork"]
 
 
 @pytest.mark.parametrize(
@@ -502,8 +512,12 @@ def test_workloads_with_a_guarantee_come_first() -> None:
     [
         ("guarantees", {"apend": "serializable"}, "unknown workload 'apend': did you mean 'append'?"),
         ("guarantees", {"wr": {"isolation": "serializable"}}, "{'isolation': 'serializable'} is unknown"),
-        ("excluded_faults", {"kil": "slow"}, "unknown fault 'kil': did you mean 'kill'?"),
-        ("survives", ("wiped",), "unknown fault 'wiped': did you mean 'wipe'?"),
+        (
+            "tolerance",
+            sunder.Tolerance(excluded_faults={"kil": "slow"}),
+            "unknown fault 'kil': did you mean 'kill'?",
+        ),
+        ("tolerance", sunder.Tolerance(survives=("wiped",)), "unknown fault 'wiped': did you mean 'wipe'?"),
     ],
 )
 def test_unknown_names_in_a_system_are_reported(name: str, value: Any, problem: str) -> None:
@@ -522,7 +536,7 @@ def test_an_attribute_may_be_a_property() -> None:
         (sunder.Database, "port", "5432", "a whole number"),
         (sunder.Database, "packages", "tarantool", "a tuple"),
         (sunder.Database, "guarantees", "serializable", "a dict"),
-        (sunder.Database, "start_seconds", "5", "a number"),
+        (sunder.Timing, "start_seconds", "5", "a number"),
         (sunder.Client, "definite", ("ValueError",), "list exception classes"),
         (sunder.Client, "definite", [ValueError], "a tuple"),
     ],
@@ -558,9 +572,9 @@ def test_users_choose_among_the_variants_of_a_client() -> None:
     class Log(Shop):
         client = Careless
 
-    assert Log().chosen_client().acks == "all"
-    assert Log(acks="1").chosen_client().acks == "1"
-    [option] = Log.options().values()
+    assert Log().client().acks == "all"
+    assert Log(acks="1").client().acks == "1"
+    [option] = declaration.list_options(Log).values()
     assert (option.name, option.default, option.metavar) == ("acks", "all", "all|1")
     with pytest.raises(ValueError, match="choose one of all, 1"):
         option.read("2")
@@ -579,7 +593,7 @@ def test_a_client_may_list_its_options_in_a_dict() -> None:
 
     assert Consul().read("k") == "kv consistent"
     assert Consul.options["waits"].default is True
-    assert database_of(Consul)(reads="stale").chosen_client().reads == "stale"
+    assert database_of(Consul)(reads="stale").client().reads == "stale"
     with pytest.raises(UsageError, match="must be a dict"):
         type("Listed", (sunder.Client,), {"options": ["reads"]})
     for value in ((), set[str](), [None]):
@@ -598,7 +612,7 @@ def test_users_choose_how_the_nodes_of_a_database_are_configured() -> None:
     def started(*options: tuple[str, Any]) -> Any:
         return program_of(Log(**dict(options)), "n1", {"n1": "10.0.0.1"}).command
 
-    assert [*Log.options()] == ["synced"]
+    assert [*declaration.list_options(Log)] == ["synced"]
     assert (started(), started(("synced", False))) == ("log --sync=True", "log --sync=False")
 
 
@@ -617,15 +631,17 @@ def test_the_variants_of_a_client_can_be_numbers_and_switches() -> None:
 
 def test_a_damaged_disk_may_lose_data_unless_the_class_says_otherwise() -> None:
     class Careful(Shop):
-        survives = ("wipe",)
+        tolerance = sunder.Tolerance(survives=("wipe",))
 
     class Cautious(Careful):
-        excluded_faults: ClassVar = {"power": "it never syncs"}
+        tolerance = sunder.Tolerance(excluded_faults={"power": "it never syncs"})
 
     damages = {"wipe", "rollback", "rot", "fsync"}
-    assert damages < set(Shop.refused_faults())
-    assert damages - set(Careful.refused_faults()) == {"wipe"}
-    assert set(Cautious.refused_faults()) - set(Careful.refused_faults()) == {"power"}
+    assert damages < set(declaration.list_refused_faults(Shop))
+    assert damages - set(declaration.list_refused_faults(Careful)) == {"wipe"}
+    assert set(declaration.list_refused_faults(Cautious)) - set(declaration.list_refused_faults(Careful)) == {
+        "power"
+    }
 
 
 @pytest.fixture
@@ -716,11 +732,13 @@ def test_the_first_redis_is_the_primary_and_most_sentinels_must_agree_to_replace
     ],
 )
 def test_a_database_needs_only_its_name(name: str) -> None:
-    workload = DATABASES[name].workloads[0]
+    workload = declaration.list_workloads(DATABASES[name])[0]
     settings = resolve({"system": name, "seed": 3})
     assert (settings.workload, settings.world) == (workload, "docker")
-    assert not set(settings.nemesis) & set(DATABASES[name].refused_faults())
-    assert {"partition", "kill", "pause"} - set(DATABASES[name].refused_faults()) <= set(settings.nemesis)
+    assert not set(settings.nemesis) & set(declaration.list_refused_faults(DATABASES[name]))
+    assert {"partition", "kill", "pause"} - set(declaration.list_refused_faults(DATABASES[name])) <= set(
+        settings.nemesis
+    )
     assert flags(settings) == ["--system", name, "--seed", "3"]
 
 
@@ -729,7 +747,10 @@ def test_a_database_needs_only_its_name(name: str) -> None:
     [
         ({"system": "etcd", "world": "sim"}, "etcd runs on real nodes only: add --world docker"),
         ({"system": "etcd", "workload": "cart"}, "use --workload register or set or cas-register"),
-        ({"system": "redis", "nemesis": "membership"}, "its class has no methods `leave` and `join`"),
+        (
+            {"system": "redis", "nemesis": "membership"},
+            "it has no `sunder.Membership` with `leave` and `join`",
+        ),
         ({"system": "etdc"}, "did you mean 'etcd'"),
         ({"compose": "compose.yaml"}, "add --world docker or vm, or leave --compose out"),
         ({"compose": "compose.yaml", "world": "docker"}, "they need a client: add --client FILE"),
@@ -743,24 +764,26 @@ def test_impossible_settings_for_a_system_are_refused_with_a_remedy(
 
 
 def test_a_subclass_of_a_shipped_database_can_have_more_faults() -> None:
-    class Damaged(redis.Redis):
-        client = redis.Client
-        survives = ("rot",)
-
+    class DamagedMembership(sunder.Membership):
         def leave(self, cluster: Any, node: sunder.Node) -> None: ...
 
         def join(self, cluster: Any, node: sunder.Node) -> None: ...
 
-    assert {"membership", "rot", "wipe"} & redis.Redis.refused_faults().keys() == {
+    class Damaged(redis.Redis):
+        client = redis.Client
+        tolerance = sunder.Tolerance(survives=("rot",))
+        membership = DamagedMembership()
+
+    assert {"membership", "rot", "wipe"} & declaration.list_refused_faults(redis.Redis).keys() == {
         "membership",
         "rot",
         "wipe",
     }
-    assert {"membership", "rot", "wipe"} & Damaged.refused_faults().keys() == {"wipe"}
+    assert {"membership", "rot", "wipe"} & declaration.list_refused_faults(Damaged).keys() == {"wipe"}
 
 
 def test_an_option_of_a_database_does_not_replace_a_method_of_its_client(tmp_path: Path) -> None:
-    assert callable(etcd.Etcd(release=str(tmp_path)).chosen_client.release)
+    assert callable(etcd.Etcd(release=str(tmp_path)).client.release)
 
 
 class HeartbeatOptions(msgspec.Struct, frozen=True):
@@ -770,10 +793,7 @@ class HeartbeatOptions(msgspec.Struct, frozen=True):
 
 class Heartbeat(redis.Redis):
     client = redis.Client
-
-    @classmethod
-    def options(cls) -> Mapping[str, Option]:
-        return {o.key: o for o in options_of(HeartbeatOptions)}
+    choices = Choices(complete={o.key: o for o in options_of(HeartbeatOptions)})
 
 
 def test_a_system_has_options_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,6 +10,7 @@ from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
+from sunder.harness.core import declaration
 from sunder.harness.databases.txdb import Txdb
 
 
@@ -82,7 +83,7 @@ def test_reads_by_clock_are_linearizable_if_the_clocks_and_the_commits_keep_to_t
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("workload", Txdb.workloads)
+@pytest.mark.parametrize("workload", declaration.list_workloads(Txdb))
 def test_every_workload_is_valid_under_faults_and_finds_anomalies_of_weak_isolation(workload: str) -> None:
     settings = {
         "system": "txdb",

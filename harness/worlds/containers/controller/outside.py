@@ -20,6 +20,7 @@ from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_settings
+from sunder.harness.core.parts import Releases
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import Diagnosis, Tell
@@ -129,7 +130,7 @@ def _list_files(test: Test, project: compose.Project) -> Iterator[Path]:
     here = Path.cwd()
     yield next((each for each in (here, *here.parents) if (each / ".git").exists()), here)
     yield from plugins.list_folders()
-    yield from map(Path, test.database.releases)
+    yield from map(Path, Releases.of(test.database).release_folders)
     for service in project.services.values():
         sources = filter(None, map(compose.find_source, service.get("volumes", ())))
         yield from (source for source in sources if not compose.is_interface(source))

@@ -26,7 +26,7 @@ from waiting import wait_for
 import sunder
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES, database_of
-from sunder.harness.core import smoke_test
+from sunder.harness.core import declaration, smoke_test
 from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.properties import properties_of
@@ -85,7 +85,7 @@ async def read(connection: DriverConnection, key: str | dict[str, Any]) -> Any:
 
 def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> None:
     client = declare()
-    names = database_of(client).workloads
+    names = declaration.list_workloads(database_of(client))
     assert set(WORKLOADS) - set(names) <= {"api", "cart", "deletes", "sessions", "template"} | {
         name for name, each in WORKLOADS.items() if not type(each).__module__.startswith("sunder.")
     }
@@ -98,7 +98,7 @@ def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> No
 
 
 def test_open_names_the_nodes_the_client_and_its_options(tmp_path: Path) -> None:
-    client = database_of(declare(options={"reads": ["quorum", "local"]}))(reads="local").chosen_client
+    client = database_of(declare(options={"reads": ["quorum", "local"]}))(reads="local").client
 
     async def scene(connection: DriverConnection, _: ClientProcesses) -> None:
         assert json.loads(await read(connection, "opened")) == {
@@ -189,8 +189,12 @@ def test_a_program_declares_properties_maintenance_and_an_api() -> None:
     database = database_of(client)
     assert [each.name for each in find_signatures(client)] == ["put"]
     assert {name: each.kind for name, each in properties_of(client).items()} == {"term": "grows"}
-    assert database.list_maintenance()["compact"].target == "leader"
-    assert (database.workloads, database.knows_leader(), database().client_port) == (("api",), True, 7)
+    assert declaration.list_maintenance(database)["compact"].target == "leader"
+    assert (declaration.list_workloads(database), declaration.knows_leader(database), database().port) == (
+        ("api",),
+        True,
+        7,
+    )
 
 
 def test_faults_reach_a_program_behind_a_wrapper(tmp_path: Path) -> None:
@@ -269,7 +273,7 @@ def test_printed_commands_and_workers_get_the_same_program(
     monkeypatch.chdir("/")
     del DATABASES["kv"]
     plugins.load_all()
-    assert "register" in DATABASES["kv"].workloads
+    assert "register" in declaration.list_workloads(DATABASES["kv"])
 
 
 # The examples, against a Redis with replicas
@@ -353,7 +357,7 @@ def test_each_example_proves_the_same_stale_read(
 @pytest.mark.docker
 def test_faults_reach_a_program_in_a_container(go_image: str, tmp_path: Path) -> None:
     node_image()
-    client: Any = DATABASES[plugins.system_in(go_image)].client_type()
+    client: Any = DATABASES[plugins.system_in(go_image)].client
     run = new_run()
     launcher = client.make_launcher(Surroundings(tmp_path, run, list))
 

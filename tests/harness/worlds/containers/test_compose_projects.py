@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Mapping
 from pathlib import Path
-from typing import ClassVar
 from urllib.request import urlopen
 
 import pytest
@@ -87,7 +85,7 @@ class Client(sunder.Client):
 
 class Shop(sunder.Database):
     client = Client
-    roles: ClassVar[Mapping[str, str]] = {"db*": "node"}
+    deployment = sunder.Deployment(roles={"db*": "node"})
 
 
 def test_faults_reach_every_role_but_clients_only_the_nodes(

@@ -125,16 +125,19 @@ def test_faults_continue_after_the_engine_has_restarted_a_container(monkeypatch:
     play(scene, monkeypatch)
 
 
+class ChangeableMembership(sunder.Membership):
+    def leave(self, cluster: Any, node: sunder.Node) -> None:
+        self.database.asked.append(("leave", node.name))
+
+    def join(self, cluster: Any, node: sunder.Node) -> None:
+        self.database.asked.append(("join", node.name))
+
+
 class Changeable(Tiny):
     """Nodes that can leave the cluster, and join it again."""
 
     asked: ClassVar[list[tuple[str, str]]] = []
-
-    def leave(self, cluster: Any, node: sunder.Node) -> None:
-        self.asked.append(("leave", node.name))
-
-    def join(self, cluster: Any, node: sunder.Node) -> None:
-        self.asked.append(("join", node.name))
+    membership = ChangeableMembership()
 
 
 @pytest.mark.nightly
@@ -198,7 +201,7 @@ def test_a_wipe_spares_the_files_of_the_host(tmp_path: Path, monkeypatch: pytest
         port = 80
         data = "/volume/data"
         client = type("Client", (sunder.Client,), {"read": id, "write": id})
-        survives = ("wipe",)
+        tolerance = sunder.Tolerance(survives=("wipe",))
 
     async def scene(world: NodesWorld) -> None:
         with pytest.raises(NodeProblem, match="/volume/data is outside of the node"):

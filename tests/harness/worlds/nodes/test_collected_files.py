@@ -61,8 +61,8 @@ def test_files_that_nodes_write_as_they_stop_are_collected(tmp_path: Path, tag: 
     class Covered(sunder.Database):
         image = tag
         port = 8000
-        formation_seconds = last_read_seconds = 0.1
-        collect = ("/tmp/cover", "/tmp/core.*", "/nowhere")
+        timing = sunder.Timing(formation_seconds=0.1, last_read_seconds=0.1)
+        diagnostics = sunder.Diagnostics(collect=("/tmp/cover", "/tmp/core.*", "/nowhere"))
 
         def command(self, node: object, nodes: object) -> list[str]:
             return ["python3", "-c", SERVER]

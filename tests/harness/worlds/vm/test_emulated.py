@@ -520,8 +520,8 @@ ThreadingHTTPServer(("", 8000), Handler).serve_forever()
 
 SYSTEM = f"""
 class Racy(sunder.Database):
-    port, nodes_min = 8000, 1
-    packages = {DATABASES["etcd"].packages + DATABASES["etcd"].tools}  # so both use the same machine
+    port = 8000
+    packages = {DATABASES["etcd"].packages}  # so both use the same machine
 
     def command(self, node, nodes):
         return "python3 server.py"

@@ -1,0 +1,93 @@
+"""`sunder.Database` is small. Optional objects describe the rest, and sunder overlooks none of their names."""
+
+from typing import Any
+
+import pytest
+
+import sunder
+from tests.building import guarantees_of, problems_of, program_of
+
+FORMER_NAMES = """
+    arguments back_up bind change_members chosen chosen_client client_options client_port client_type collect converges
+    copies_min data_mb defines description drawn excluded_faults expected_exits find_leader formation_seconds
+    guarantees_by_checker health_path inspector isolated join joined joins knows_leader lacks_guarantee last_read_seconds
+    leave levels list_maintenance logs logs_only_bugs members metrics_path nemesis_interval_seconds nodes_max nodes_min
+    options protected read_every_node refused_faults release releases replace replicas replicas_agree restart_seconds
+    restore roles software standbys_serve start_order start_seconds survives tools upgrade_to waived workloads
+"""
+
+
+class Client(sunder.Client):
+    def read(self, key: str) -> None: ...
+
+    def write(self, key: str, value: int) -> None: ...
+
+
+class Shop(sunder.Database):
+    packages = ("shop",)
+    port = 80
+    timing = sunder.Timing(start_seconds=7, restart_seconds=8)
+
+    def command(self, node: Any, nodes: Any) -> str:
+        return "shop"
+
+
+def test_a_database_has_only_these_public_names() -> None:
+    assert {name for name in dir(sunder.Database) if name[0] != "_"} == {
+        *("name", "client", "port", "guarantees"),
+        *("image", "compose", "packages", "start", "stop", "data"),
+        *("command", "environment", "files", "formed", "set_up", "problems"),
+    }
+
+
+def test_each_former_name_is_refused_with_its_replacement() -> None:
+    for name in FORMER_NAMES.split():
+        for value in (1, lambda _: 1, sunder.option("mine", 1)):
+            with pytest.raises(sunder.UsageError, match=f"Mine has `{name}`, which sunder never reads: "):
+                type("Mine", (Shop,), {name: value})
+        with pytest.raises(AttributeError, match=f"sunder.Database has no `{name}`: "):
+            getattr(Shop(), name)
+    with pytest.raises(sunder.UsageError, match=r"use `replicas` of `sunder\.Replication`"):
+        Shop().replicas = 3  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def test_a_misspelt_name_in_an_optional_object_is_refused() -> None:
+    with pytest.raises(sunder.UsageError, match="'replica_agree': did you mean 'replicas_agree'"):
+        sunder.Replication(replica_agree=True)
+    with pytest.raises(sunder.UsageError, match="Mine has an unknown name 'joind': did you mean 'joined'"):
+        type("Mine", (sunder.Membership,), {"joind": lambda *_: None})
+    with pytest.raises(sunder.UsageError, match="unknown name 'replicas_agree'"):
+        sunder.Timing(replicas_agree=True)
+    type("Mine", (sunder.Membership,), {"_helper": lambda _: None})
+
+
+def test_an_optional_object_in_the_wrong_place_is_refused() -> None:
+    agree = sunder.Replication(replicas_agree=True)
+    for mistake in (sunder.Replication, property(lambda _: agree)):
+        with pytest.raises(sunder.UsageError, match="`replication` of Mine must be an object"):
+            type("Mine", (Shop,), {"replication": mistake})
+    with pytest.raises(sunder.UsageError, match="assign it in the class Shop"):
+        Shop().replication = agree  # pyright: ignore[reportAttributeAccessIssue]
+    with pytest.raises(sunder.UsageError, match="never reads `replication` in a client"):
+        type("Mine", (Shop,), {"client": type("Own", (Client,), {"replication": agree})})()
+
+
+def test_an_optional_object_counts_under_any_name() -> None:
+    class Agreeing(Shop):
+        replicaton = sunder.Replication(replicas_agree=True)
+
+    assert not guarantees_of(Shop())["convergence"]
+    assert guarantees_of(Agreeing())["convergence"]
+
+
+def test_a_derived_database_changes_only_the_values_that_it_names() -> None:
+    class Slow(Shop):
+        timing = sunder.Timing(restart_seconds=90)
+
+    programs = [program_of(kind(), "n1", {"n1": "10.0.0.1"}) for kind in (Slow, Shop)]
+    assert [(each.start_seconds, each.restart_seconds) for each in programs] == [(7, 90), (7, 8)]
+
+
+def test_the_options_for_releases_need_no_object() -> None:
+    assert program_of(Shop(arguments="--fast"), "n1", {"n1": "10.0.0.1"}).command == "shop --fast"
+    assert "there is no folder nowhere for the option release" in problems_of(Shop(release="nowhere"))[0]
