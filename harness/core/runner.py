@@ -5,6 +5,8 @@ needs: the running nodes, the nemesis, the keys, and the recorder of the history
 history judged.
 """
 
+from contextlib import aclosing
+
 from sunder.harness.core.participant import Participants
 from sunder.harness.core.participants import PARTICIPANTS
 from sunder.harness.core.rounds.final_reads import read_final_state
@@ -20,7 +22,7 @@ async def run_rounds(session: Session) -> None:
     load = Load(session)
     examiner = Examiner(session, load)
     observation = Observation(session, load)  # records the state of the nodes in the background
-    async with load.preparing_clients(), session.running_nodes():
+    async with aclosing(load), session.running_nodes():
         participants = Participants(session, PARTICIPANTS)
         await participants.set_up()
 

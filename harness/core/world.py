@@ -69,10 +69,6 @@ class World:
         """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
         raise NotImplementedError
 
-    def make_worker_launcher(self, database: Database) -> WorkerLauncher | None:
-        """Returns what starts processes for clients at high rates. Returns None if clients must stay in this process."""
-        return None
-
     def name_nodes(self, database: Database) -> tuple[str, ...]:
         """Returns the names of the nodes, without the spare ones."""
         return tuple(f"n{i + 1}" for i in range(self.nodes))
@@ -158,6 +154,10 @@ class World:
         """Called before several runs that equal this test up to this time. A world may save its state at that time."""
 
 
+Use = Literal["load", "checks", "hooks"]
+"""What a client is for: the workload, sunder's own operations on the workload's keys, or the user's own code."""
+
+
 class RunningWorld(Protocol):
     """The nodes of one run. Times are nanoseconds since `start` returned, from a monotonic clock."""
 
@@ -224,8 +224,16 @@ class RunningWorld(Protocol):
         """Returns a new connection to the node's client port. `client` names the caller. Workers have numbers."""
         ...
 
-    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
-        """Returns the class to use for this client. It may run in another process, where faults can reach a worker."""
+    def host(self, client: type[Client], use: Use) -> type[Client]:
+        """Returns the class to use for this client. It may run in another process, where faults can reach the load."""
+        ...
+
+    @property
+    def start_workers(self) -> Callable[[int, int], WorkerProcess] | None:
+        """Starts a client process for core/workers/pool.py, with its two file descriptors. Blocks.
+
+        None if the clients run in this process, or if they are programs.
+        """
         ...
 
     # Observations. None of them affects a simulated run.
@@ -282,22 +290,6 @@ class WorkerProcess(Protocol):
 
     def end(self) -> None:
         """Frees everything that belongs to the process."""
-        ...
-
-
-class WorkerLauncher(Protocol):
-    """Starts processes that run `work` of core/workers/worker.py with the client of a test."""
-
-    def begin(self) -> None:
-        """Begins to load the client's code in the background."""
-        ...
-
-    def start_worker(self, tickets: int, events: int) -> WorkerProcess:
-        """Starts a process with these file descriptors. Blocks. Raises UsageError if the client cannot be loaded."""
-        ...
-
-    def close(self) -> None:
-        """Kills all processes."""
         ...
 
 

@@ -49,6 +49,7 @@ class VirtualWorld:
     fault."""
 
     restart_ns = 0
+    start_workers: Any = None
 
     def __init__(
         self,
@@ -109,7 +110,7 @@ class VirtualWorld:
     def endpoint(self, node: str) -> tuple[str, int]:
         return self.controls[node].endpoint
 
-    def host(self, client: Any, *, is_worker: bool) -> Any:
+    def host(self, client: Any, use: str) -> Any:
         return client
 
     def report_to(self, recorder: Any) -> None: ...

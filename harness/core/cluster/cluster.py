@@ -182,7 +182,7 @@ class Cluster:
         first = test.concurrency * (lane + (workloads.index(workload) if workload in workloads else 0))
         connect = partial(
             DriverConnection,
-            self.world.host(self.client, is_worker=number is not None),
+            self.world.host(self.client, "checks" if number is None else "load"),
             choose,
             partial(self.world.transport, client=process),
             workload=workload,
@@ -210,7 +210,7 @@ class Cluster:
     ) -> DriverConnection:
         """Returns a connection for sunder's own requests, which are not in the history."""
         connect = partial(self.world.transport, client=OPERATOR)
-        client = self.world.host(self.client, is_worker=False)
+        client = self.world.host(self.client, "hooks")
         return DriverConnection(client, choose, connect, workload=workload, suffix=self.suffix)
 
     @property
@@ -332,7 +332,7 @@ class Cluster:
 
         If `open` is an `async` method, await the result. sunder closes the client afterwards.
         """
-        client = self.world.host(self.client, is_worker=False)()
+        client = self.world.host(self.client, "hooks")()
         _open.get().append(client)
         leader = self.leader
         if leader and (leader.name in self._late or leader not in self.members):

@@ -2,8 +2,7 @@
 
 import math
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import msgspec
@@ -14,7 +13,8 @@ from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
-from sunder.harness.core.workers.pool import Pool, choose_launcher
+from sunder.harness.core.workers.placement import find_obstacle, uses_pool
+from sunder.harness.core.workers.pool import Pool
 from sunder.history.generator import (
     MS,
     NEVER,
@@ -81,8 +81,8 @@ class Load:
         self._is_striking, self._limit_ns = False, NEVER
         self._aiming: Any = None
         self._patience_ns = find_patience_ns(session)
-        launcher, self._obstacle = choose_launcher(test)
-        self._pool = Pool(session, launcher, self._is_judge_behind) if launcher else None
+        start_workers = session.world.start_workers if uses_pool(test) else None
+        self._pool = start_workers and Pool(session, start_workers, self._is_judge_behind)
         self._interpreter = Interpreter(
             session.world,
             any_of(),
@@ -98,17 +98,11 @@ class Load:
             stopping=session.stopping,
         )
 
-    @asynccontextmanager
-    async def preparing_clients(self) -> AsyncGenerator[None]:
-        """Loads the code of clients that run in processes while the nodes start. Ends all clients in any case."""
-        try:
-            if self._pool:
-                self._pool.prepare()
-            yield
-        finally:
-            self._interpreter.close()
-            if self._pool:
-                self._pool.close()
+    async def aclose(self) -> None:
+        """Ends all clients at once, even after an error."""
+        self._interpreter.close()
+        if self._pool:
+            self._pool.close()
 
     async def start(self, delay: Callable[[Generator], Generator]) -> None:
         """Starts the clients. `delay` may hold back faults."""
@@ -116,10 +110,10 @@ class Load:
         await self._nemesis.targets.look()
         self._aiming = session.world.spawn(self._nemesis.targets.watch(), name="targets")
         self._delay = delay
-        if self._obstacle:
-            session.recorder.observe(SHARED_PROCESS, self._obstacle)
         if test.schedule is not None:
             return
+        if obstacle := find_obstacle(test):
+            session.recorder.observe(SHARED_PROCESS, obstacle)
         client, faults = test.database.client(), self._nemesis.active_families
         operations = session.keys.retire_during(
             shape_load(test.workload, test.workload_options, client, faults)

@@ -33,26 +33,15 @@ from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import count_cores
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.client import has_method
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.session import Session
-from sunder.harness.core.test import Test
 from sunder.harness.core.workers import messages
 from sunder.harness.core.workers.messages import Abandon, Job, Routes
-from sunder.harness.core.world import WorkerLauncher, WorkerProcess
+from sunder.harness.core.world import WorkerProcess
 from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
 from sunder.history.op import NO_CONNECTION, Op
-from sunder.workloads import API, BUILT_IN_WORKLOADS, TEMPLATE, WATCH
+from sunder.workloads import BUILT_IN_WORKLOADS
 from sunder.workloads.several import parts_of
-
-RATE_MIN = 2_000
-"""From this rate on, clients run in processes. One process cannot send much more."""
-
-WORKERS_MAX = 250
-"""The socket must have room for a ticket for each worker."""
-
-KEYS_MAX = 1_000
-"""The limit for workloads with all keys in one operation, which must fit into a ticket."""
 
 FEED_NS_MIN, FEED_NS_MAX, BATCH = 2 * MS, 20 * MS, 128
 """The pool sends tickets when the workers have taken about BATCH of them, but within these limits. It costs time to wake up."""
@@ -71,38 +60,6 @@ CONFIRM_NS = 2 * SECOND
 
 BUFFER_BYTES = 256 * 1024
 ERRORS_MAX = 10
-
-
-def choose_launcher(test: Test) -> tuple[WorkerLauncher | None, str]:
-    """Returns what starts the workers of a test. If it has none although they would help, returns the reason instead."""
-    if test.rate < RATE_MIN or test.schedule is not None:  # a replay gives each operation to a certain client
-        return None, ""
-    launcher = test.world.make_worker_launcher(test.database)
-    obstacle = _find_obstacle(test) if launcher else ""
-    return None if obstacle else launcher, obstacle
-
-
-def _find_obstacle(test: Test) -> str:
-    client, parts = type(test.database).client, parts_of(test.workload)
-    module = sys.modules.get(client.__module__)
-    found: object = module
-    for name in client.__qualname__.split("."):
-        found = getattr(found, name, None)
-    is_importable = found is client and client.__module__ != "__main__" and hasattr(module, "__file__")
-    obstacles = {
-        "the run has faults on clients": "client" in test.families,
-        "the run has --hold": test.hold_seconds > 0,
-        f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
-        "another process cannot import the client": not is_importable,
-        f"the workload {test.workload.name} needs sunder's own process": any(
-            part in (API, TEMPLATE)
-            or part not in BUILT_IN_WORKLOADS
-            or (part is WATCH and has_method(client, "stream"))
-            or ("balances" in part.operations and test.keys > KEYS_MAX)
-            for part in parts
-        ),
-    }
-    return next((text for text, applies in obstacles.items() if applies), "")
 
 
 @dataclass
@@ -134,10 +91,10 @@ class Pool:
     def __init__(
         self,
         session: Session,
-        launcher: WorkerLauncher,
+        start_workers: Callable[[int, int], WorkerProcess],
         is_held: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._session, self._launcher, self._is_held = session, launcher, is_held
+        self._session, self._start_workers, self._is_held = session, start_workers, is_held
         self._recorder, self._now_ns = session.recorder, session.world.now_ns
         self._workers = [_Worker(number) for number in range(session.test.concurrency)]
         self._decode = msgspec.json.Decoder(Op).decode_lines
@@ -162,11 +119,6 @@ class Pool:
         """When the pool last read an invocation."""
 
     # Start and end
-
-    def prepare(self) -> None:
-        """Begins to load the client's code, so that `start` is quick."""
-        self._resources.callback(self._launcher.close)
-        self._launcher.begin()
 
     async def start(self) -> None:
         """Starts the workers. Raises UsageError if another process cannot load the client."""
@@ -315,7 +267,7 @@ class Pool:
     # Processes
 
     async def _launch(self) -> WorkerProcess:
-        return await limits.in_thread(None, self._launcher.start_worker, self._tickets.fileno(), self._events)
+        return await limits.in_thread(None, self._start_workers, self._tickets.fileno(), self._events)
 
     async def _keep_running(self, process: WorkerProcess, workers: list[_Worker]) -> None:
         """Runs these workers until the load ends. Replaces their process if it dies."""

@@ -1,7 +1,10 @@
-"""Runs each client of a database in its own process, so that faults can pause or kill individual clients.
+"""Runs the clients of a database in processes of their own: for faults on clients, high rates, and other languages.
 
 A `Launcher` starts the processes: copies of a Python process (forked_clients.py), or programs in any language
 (worlds/client_programs). Everything else is the same for both.
+
+A run has one launcher or none. All operations on the workload's keys use its processes, also sunder's own reads. So
+writers and readers always share what the client's code has chosen at its start, such as a prefix for its keys.
 """
 
 from __future__ import annotations
@@ -14,11 +17,12 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common import limits
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import Client, Node
+from sunder.harness.core.world import Use, WorkerProcess
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 
@@ -48,6 +52,9 @@ class Process:
 
 class Launcher:
     """Starts processes for the clients of one run, and sends signals to them. By default, they run on this machine."""
+
+    start_workers: Callable[[int, int], WorkerProcess] | None = None
+    """Starts a process that performs whole operations, if the clients can do that (see `RunningWorld`)."""
 
     def begin(self) -> None:
         """Called on the event loop before the first process starts."""
@@ -115,7 +122,7 @@ class ProcessClient(Client):
     """A client whose methods run in another process. Each call blocks, so `DriverConnection` uses a thread."""
 
     _processes: ClassVar[ClientProcesses]
-    _is_worker: ClassVar[bool]
+    _use: ClassVar[Use]
     _process: Process | None = None
 
     @classmethod
@@ -123,7 +130,7 @@ class ProcessClient(Client):
         raise NotImplementedError
 
     def open(self, node: Node) -> None:
-        self._process = self._processes.take(self.number if self._is_worker else None)
+        self._process = self._processes.take(self.number if self._use == "load" else None)
         self._call("open", node)
 
     def close(self) -> None:
@@ -143,26 +150,20 @@ class ProcessClient(Client):
 class ClientProcesses:
     """The processes of a run's clients. Call `close` at the end."""
 
-    def __init__(
-        self, client: type[ProcessClient], launcher: Launcher, concurrency: int, *, only_workers: bool
-    ) -> None:
-        """With `only_workers`, sunder's own requests stay in this process, and use the user's class directly."""
+    def __init__(self, client: type[ProcessClient], launcher: Launcher, concurrency: int) -> None:
         self.launcher = launcher
         self._concurrency = concurrency
         own = {"_processes": self, "__module__": client.__module__}
-        self._hosted = {
-            is_worker: type("Client", (client,), {**own, "_is_worker": is_worker})
-            for is_worker in ((True,) if only_workers else (True, False))
-        }
+        self._hosted = {use: type("Client", (client,), {**own, "_use": use}) for use in get_args(Use)}
         self._turn = threading.Lock()
         self._workers: dict[Process, int] = {}
         """The worker of each process. After an operation without an answer, the worker continues in another process. The
         old process stays until its call returns."""
         self._idle: list[Process] = []
 
-    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
-        """Returns the class to use for this client. Faults reach only the clients of workers."""
-        return self._hosted.get(is_worker, client)
+    def host(self, client: type[Client], use: Use) -> type[Client]:
+        """Returns the class to use for this client. Hooks get a client in Python itself, because they use its attributes."""
+        return client if use == "hooks" and not issubclass(client, ProcessClient) else self._hosted[use]
 
     async def warm_up(self) -> None:
         """Starts a process for each worker, so that the first operations do not wait for that."""

@@ -3,7 +3,8 @@
 A server process loads the client's code once. For each client, it makes a copy of itself, which takes milliseconds. The
 methods of the client then run in this copy. Calls travel as pickles, because arguments may be any Python object.
 
-At high rates, such a copy runs workers instead, which perform whole operations by themselves (core/workers/pool.py).
+At high rates, one call for each request would cost too much. Some copies then perform whole operations of the load by
+themselves (core/workers/pool.py).
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial, wraps
 from importlib import import_module
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, cast
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
@@ -52,7 +53,7 @@ class Refused(Exception):
 
 
 def fork_clients(client: type[Client], options: Mapping[str, Any], concurrency: int) -> ClientProcesses:
-    """Returns processes for the workers. `client` is the user's class, and `options` has the attributes that this run changes."""
+    """Returns processes for the clients. `client` is the user's class, and `options` has the attributes that this run changes."""
     if client.__module__ == "__main__":
         raise UsageError("faults on clients need a client in a file of its own: move the class to client.py")
     methods = {name for name, _ in inspect.getmembers(client, callable) if name[0] != "_"}
@@ -63,7 +64,7 @@ def fork_clients(client: type[Client], options: Mapping[str, Any], concurrency: 
         "__module__": client.__module__,
     }
     forwarding = type("Client", (ProcessClient,), members | own)
-    return ClientProcesses(forwarding, ForkServer(client, options), concurrency, only_workers=True)
+    return ClientProcesses(forwarding, ForkServer(client, options), concurrency)
 
 
 def _forward(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
@@ -80,6 +81,7 @@ class ForkServer(Launcher):
     def __init__(self, client: type[Client], options: Mapping[str, Any]) -> None:
         self._description = client.__module__, client.__qualname__, dict(options)
         self._turn = threading.Lock()
+        self.start_workers = self._fork
         self._server: subprocess.Popen[bytes] | None = None
 
     def begin(self) -> None:
@@ -95,9 +97,6 @@ class ForkServer(Launcher):
 
     def start(self) -> Process:
         return self._fork()
-
-    def start_worker(self, tickets: int, events: int) -> _Copy:
-        return self._fork(tickets, events)
 
     def _fork(self, *shared: int) -> _Copy:
         ours, theirs = socket.socketpair()
@@ -126,15 +125,11 @@ class _Copy(Process):
 
     def call(self, client: Client, method: str, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
         attributes = {"hold_seconds": client.hold_seconds}
+        if method == "open":
+            attributes["number"] = client.number
+        self.is_reusable = False
+        self.send((method, arguments, keywords, attributes))
         try:
-            self._pipe.send(
-                (
-                    method,
-                    arguments,
-                    keywords,
-                    attributes | ({"number": client.number} if method == "open" else {}),
-                )
-            )
             answer, *problem = self._pipe.recv()
         except (OSError, EOFError):
             raise ConnectionError(KILLED) from None
@@ -144,6 +139,8 @@ class _Copy(Process):
             name, text, is_definite, is_connection = problem
             bases = [Refused] * is_definite + [ConnectionError] * is_connection
             raise type(name, (*(bases or [Exception]),), {})(text)
+        # A client of the load may leave a task behind that keeps its lock or its lease. Such tasks end with their process.
+        self.is_reusable = method == "close" and cast("Any", client)._use != "load"
         return answer
 
     def send(self, message: object) -> None:
@@ -215,11 +212,12 @@ def _serve_clients(requests: socket.socket, client: type[Client], hosts: dict[st
         for end in ends:
             os.set_inheritable(end, False)
         pipe, shared = Connection(ends[0]), ends[1:]
+        receive = partial(_receive, pipe, hosts)
         try:
             if shared:
-                work(client, partial(_receive, pipe, hosts), shared[0], shared[1], _connect, names.Loop)
+                work(client, receive, shared[0], shared[1], _connect, names.Loop)
             else:
-                asyncio.run(_answer(pipe, client()))
+                asyncio.run(_answer(pipe, receive, client))
         except BrokenPipeError:
             pass  # sunder was killed
         except Exception:
@@ -238,12 +236,13 @@ def _connect(node: Node) -> NodeTransport:
     return NodeTransport(lambda: (node.address, node.port))
 
 
-async def _answer(pipe: Connection, client: Client) -> None:
+async def _answer(pipe: Connection, receive: Callable[[], Any], kind: type[Client]) -> None:
     """Calls the methods that the test asks for. Meanwhile, the client's own threads and tasks continue."""
     thread = ThreadPoolExecutor(1)  # some drivers need the same thread for all calls
+    client = kind()
     with contextlib.suppress(EOFError, OSError):
         while True:
-            method, arguments, keywords, attributes = await asyncio.to_thread(pipe.recv)
+            method, arguments, keywords, attributes = await asyncio.to_thread(receive)
             vars(client).update(attributes)
             if method == "open":
                 client.transport = _connect(arguments[0])
@@ -261,4 +260,4 @@ async def _answer(pipe: Connection, client: Client) -> None:
                 definite = isinstance(problem, client.definite)
                 pipe.send((None, name, text, definite, isinstance(problem, ConnectionError)))
             if method == "close":
-                return
+                client = kind()

@@ -24,7 +24,17 @@ from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.services import Service
 from sunder.harness.core.transport import Refused, Silence
-from sunder.harness.core.world import DatabaseFault, Output, Summary, Support, Unsupported, Written, by_others
+from sunder.harness.core.world import (
+    DatabaseFault,
+    Output,
+    Summary,
+    Support,
+    Unsupported,
+    Use,
+    WorkerProcess,
+    Written,
+    by_others,
+)
 from sunder.harness.worlds.nodes import names, usage
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.collection import Collection
@@ -82,7 +92,7 @@ class NodesWorld:
         `supporting` are further nodes, which get faults but no clients.
 
         `begin` is called with the nodes when all of them are ready, just before the run's clock starts. With
-        `clients`, each client runs in its own process.
+        `clients`, the clients run in processes of their own.
         """
         self.seed = seed
         self.provider = provider
@@ -355,8 +365,12 @@ class NodesWorld:
         """Returns the nodes whose machines exist by now. Any thread may call this."""
         return [Node(name, *self.endpoint(name)) for name in self.nodes if name in self._nodes]
 
-    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
-        return client if self._clients is None else self._clients.host(client, is_worker=is_worker)
+    def host(self, client: type[Client], use: Use) -> type[Client]:
+        return client if self._clients is None else self._clients.host(client, use)
+
+    @property
+    def start_workers(self) -> Callable[[int, int], WorkerProcess] | None:
+        return self._clients and self._clients.launcher.start_workers
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
         """Returns a new connection to the node."""

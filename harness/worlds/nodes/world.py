@@ -15,7 +15,8 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.parts import Deployment, Diagnostics, Releases
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import WorkerLauncher, World
+from sunder.harness.core.workers.placement import needs_processes
+from sunder.harness.core.world import World
 from sunder.harness.judging import run_files
 from sunder.workloads import TEMPLATE
 
@@ -66,8 +67,8 @@ class RealWorld(World):
         if issubclass(client, ProcessClient):
             surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
             launcher = client.make_launcher(surroundings)
-            clients = ClientProcesses(client, launcher, test.concurrency, only_workers=False)
-        elif "client" in test.families:
+            clients = ClientProcesses(client, launcher, test.concurrency)
+        elif needs_processes(test):
             clients = fork_clients(
                 type(database).client, declaration.list_client_options(database), test.concurrency
             )
@@ -87,14 +88,6 @@ class RealWorld(World):
             collection=collection if collects else None,
         )
         return world
-
-    def make_worker_launcher(self, database: Database) -> WorkerLauncher | None:
-        from sunder.harness.worlds.nodes.client_processes import ProcessClient
-        from sunder.harness.worlds.nodes.forked_clients import ForkServer
-
-        if self.deterministic or issubclass(database.client, ProcessClient):
-            return None
-        return ForkServer(type(database).client, declaration.list_client_options(database))
 
     def problems(self, test: Test) -> Iterator[str]:
         database, name = test.database, test.database.name

@@ -241,7 +241,9 @@ class SimWorld:
         plain = SimTransport(self.loop, self.trace, self.machines[node], self._client_latencies[node], client)
         return self._clients.wrap(plain, node, int(client)) if self._clients and client.isdecimal() else plain
 
-    def host(self, client: type[Client], *, is_worker: bool) -> type[Client]:
+    start_workers = None
+
+    def host(self, client: type[Client], use: str) -> type[Client]:
         return client
 
     def keep(self) -> None:

@@ -12,6 +12,7 @@ import socket
 import socketserver
 import threading
 import time
+import uuid
 from collections import Counter
 from collections.abc import Coroutine, Iterator
 from contextlib import suppress
@@ -26,10 +27,14 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.formation import connections_of
 from sunder.harness.core.participants.new_keys import NewKeyProof
+from sunder.harness.core.workers.placement import needs_processes
 from sunder.harness.core.world import Output, Summary
 from sunder.harness.judging import run_files
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses
+from sunder.harness.worlds.nodes.forked_clients import fork_clients
 from sunder.history.alarms import Processes
 from sunder.history.journal import read_journal
+from sunder.nemeses.schedule import Schedule, TimedOp
 from sunder.workloads import WORKLOADS
 
 CALLS_MAX = 3_000
@@ -70,7 +75,7 @@ server: Server
 @pytest.fixture(autouse=True)
 def serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
-    # Some of these clients kill their process at a write, so none may write in sunder's own.
+    # Some of these clients kill their process at a write, so none may write before the load.
     monkeypatch.setattr(NewKeyProof, "is_needed", lambda session: False)
     global server
     with Server() as server:
@@ -83,6 +88,14 @@ class Running(VirtualWorld):
     """The server as the only node, in real time."""
 
     cluster: sunder.Cluster
+    clients: ClientProcesses | None = None
+
+    def host(self, client: Any, use: Any) -> Any:
+        return self.clients.host(client, use) if self.clients else client
+
+    async def stop(self) -> None:
+        if self.clients:
+            self.clients.close()
 
     def now_ns(self) -> int:
         return time.monotonic_ns() - server.zero_ns
@@ -97,6 +110,8 @@ class Running(VirtualWorld):
         return asyncio.run(main)
 
     async def start(self) -> None:
+        if self.clients:
+            self.clients.launcher.begin()
         await self.cluster.begin()
         server.zero_ns = time.monotonic_ns()
 
@@ -121,7 +136,10 @@ class Loopback(sunder.RealWorld):
 
     def open(self, cluster: sunder.Cluster, folder: Path | None) -> Any:
         world = Running(("n1",))
-        world.cluster = cluster
+        world.cluster, test = cluster, cluster.test
+        if needs_processes(test):
+            world.clients = fork_clients(type(test.database).client, {}, test.concurrency)
+            world.start_workers = world.clients.launcher.start_workers
         return world
 
 
@@ -206,6 +224,30 @@ def test_recorded_intervals_contain_the_calls_of_several_processes(client: type[
     pids = {pid for _, _, pid, _ in writes} - {os.getpid()}
     assert len(pids) >= 2
     assert not any(Path(f"/proc/{pid}/fd/0").exists() for pid in pids)
+
+
+PREFIX = uuid.uuid4().hex
+"""Each process that imports this file gets another one."""
+
+
+class Prefixed(Register):
+    def ask(self, f: str, key: str, value: Any = None) -> Any:
+        return super().ask(f, f"{PREFIX}/{key}", value)
+
+
+@pytest.mark.slow
+def test_readers_see_the_keys_of_clients_that_choose_a_prefix_at_import() -> None:
+    result = run(Prefixed, lean=False)
+    assert result.verdict is sunder.Valid.VALID, result
+    assert any(op.meta.get("final") for op in read_events(result))
+
+
+@pytest.mark.slow
+def test_a_replay_runs_its_clients_where_the_run_did() -> None:
+    schedule = Schedule(concurrency=4, ops=(TimedOp(0, 2, "put", "k1", 77),))
+    run(Register, schedule=schedule)
+    [pid] = [pid for f, value, pid, _ in server.calls if (f, value) == ("write", 77)]
+    assert pid != os.getpid()
 
 
 class Caching(Register):

@@ -70,8 +70,8 @@ def play(
     launcher = client.make_launcher(Surroundings(folder, "", lambda: NODES))
 
     async def main() -> None:
-        with closing(ClientProcesses(client, launcher, 10, only_workers=False)) as processes:
-            hosted = processes.host(client, is_worker=True)
+        with closing(ClientProcesses(client, launcher, 10)) as processes:
+            hosted = processes.host(client, "load")
             with closing(DriverConnection(hosted, lambda _: NODES[1], number=3, workload=workload)) as own:
                 await scene(own, processes)
 
@@ -152,7 +152,7 @@ def test_the_next_client_gets_the_process_of_a_closed_one(tmp_path: Path) -> Non
     async def scene(_: DriverConnection, processes: ClientProcesses) -> None:
         pids = set[int]()
         for node in NODES:
-            client: Any = processes.host(sunder.Client, is_worker=False)()
+            client: Any = processes.host(sunder.Client, "checks")()
             client.open(node)
             pids.add(client.read("pid"))
             assert not (await processes.inject(KillClients((*range(10),)), time.monotonic_ns)).verified
@@ -171,7 +171,7 @@ def test_siblings_streams_and_positions(tmp_path: Path) -> None:
         changes = json.dumps({"type": "ok", "value": [[3, 7]], "position": 9})
         change, progress = await connection.read_stream(changes, 0, Delivery(stream=1))
         assert (change, progress, type(progress)) == ([3, 7], 9, sunder.Position)
-        client: Any = processes.host(sunder.Client, is_worker=False)()
+        client: Any = processes.host(sunder.Client, "checks")()
         client.open(NODES[0])
         sent = json.loads(client.write("echo", 5, [4], w=2))
         assert sent == {"f": "write", "key": "echo", "value": 5, "context": [4], "w": 2}
@@ -362,7 +362,7 @@ def test_faults_reach_a_program_in_a_container(go_image: str, tmp_path: Path) ->
     launcher = client.make_launcher(Surroundings(tmp_path, run, list))
 
     async def main() -> None:
-        with closing(ClientProcesses(client, launcher, 10, only_workers=False)) as processes:
+        with closing(ClientProcesses(client, launcher, 10)) as processes:
             taken = [processes.take(number) for number in (3, 4)]
             try:
                 for fault, after in (

@@ -60,7 +60,7 @@ def play(scene: Callable[[DriverConnection, Inject], Awaitable[None]]) -> None:
         processes = fork_clients(Holder, {"step": 2}, 10)
         processes.launcher.begin()
         connection = DriverConnection(
-            processes.host(Holder, is_worker=True), lambda _: sunder.Node("n1", "here", 1), number=13
+            processes.host(Holder, "load"), lambda _: sunder.Node("n1", "here", 1), number=13
         )
         with closing(processes):
             await processes.warm_up()

@@ -1,0 +1,57 @@
+"""Decides where the clients of a run on real nodes work: in sunder's own process, or in processes of their own."""
+
+import sys
+
+from sunder.harness.core.client import has_method
+from sunder.harness.core.test import Test
+from sunder.workloads import API, BUILT_IN_WORKLOADS, TEMPLATE, WATCH
+from sunder.workloads.several import parts_of
+
+RATE_MIN = 2_000
+"""From this rate on, clients run in processes. One process cannot send much more."""
+
+WORKERS_MAX = 250
+"""The socket must have room for a ticket for each worker."""
+
+KEYS_MAX = 1_000
+"""The limit for workloads with all keys in one operation, which must fit into a ticket."""
+
+
+def needs_processes(test: Test) -> bool:
+    """Whether clients in Python leave sunder's process. A replay gets the same answer as its run."""
+    return "client" in test.families or (_is_fast(test) and not find_obstacle(test))
+
+
+def uses_pool(test: Test) -> bool:
+    """Whether these processes perform whole operations. A replay gives each operation to a certain client instead."""
+    return _is_fast(test) and not find_obstacle(test) and test.schedule is None
+
+
+def _is_fast(test: Test) -> bool:
+    return test.rate >= RATE_MIN and not test.world.deterministic
+
+
+def find_obstacle(test: Test) -> str:
+    """Returns why a run cannot use a pool although its rate is high, or ""."""
+    if not _is_fast(test):
+        return ""
+    client, parts = type(test.database).client, parts_of(test.workload)
+    module = sys.modules.get(client.__module__)
+    found: object = module
+    for name in client.__qualname__.split("."):
+        found = getattr(found, name, None)
+    is_importable = found is client and client.__module__ != "__main__" and hasattr(module, "__file__")
+    obstacles = {
+        "the run has faults on clients": "client" in test.families,
+        "the run has --hold": test.hold_seconds > 0,
+        f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
+        "another process cannot import the client": not is_importable,
+        f"the workload {test.workload.name} needs sunder's own process": any(
+            part in (API, TEMPLATE)
+            or part not in BUILT_IN_WORKLOADS
+            or (part is WATCH and has_method(client, "stream"))
+            or ("balances" in part.operations and test.keys > KEYS_MAX)
+            for part in parts
+        ),
+    }
+    return next((text for text, applies in obstacles.items() if applies), "")
