@@ -22,7 +22,8 @@ class Recorder:
     the same process number. A completion without an invocation is a bug and fails an assertion.
     """
 
-    def __init__(self, journal: MemoryJournal, now_ns: Callable[[], int]) -> None:
+    def __init__(self, journal: MemoryJournal | None, now_ns: Callable[[], int]) -> None:
+        """Without a journal, events are checked, but not kept."""
         self._journal = journal
         self._now_ns = now_ns
         self._next = 0
@@ -126,7 +127,8 @@ class Recorder:
             else:
                 stacks[op.process] = [op]
                 begun += 1
-        self._journal.extend(events)
+        if self._journal is not None:
+            self._journal.extend(events)
         self._next += len(events)
         self._latest_ns = latest_ns
         return begun
@@ -155,6 +157,10 @@ class Recorder:
         """The number of open operations of the process."""
         return len(self._open.get(process, ()))
 
+    def has_open_parts(self, op: Op) -> bool:
+        """Whether an operation that began inside this open one has not completed."""
+        return self._open[op.process][-1] is not op
+
     def list_open(self, process: Process) -> list[Op]:
         """Returns the open operations of the process. The innermost one comes last."""
         return [*self._open.get(process, ())]
@@ -180,6 +186,7 @@ class Recorder:
             now = self._latest_ns = max(now, self._latest_ns)
         index = self._next
         recorded = Op(op.process, op.type, op.f, op.key, op.value, op.error, op.node, op.meta, now, index)
-        self._journal.append(recorded)
+        if self._journal is not None:
+            self._journal.append(recorded)
         self._next = index + 1
         return recorded

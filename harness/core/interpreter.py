@@ -1,7 +1,10 @@
-"""Runs a generator: clients and the nemesis perform its operations, and the history records them.
+"""Performs and records all operations of a run: those of the load, the faults, and sunder's own.
 
-The main task asks the generator for the next operations. Each operation runs in a task of its own, on one of the
-threads. A thread performs one operation at a time.
+A `Worker` performs one operation at a time, and checks what its invoker returns. The `Interpreter` runs a generator on such
+workers. An `OwnClient` is a worker for sunder's own operations, and `perform_all` has the rule by which these are retried.
+
+The interpreter's main task asks the generator for the next operations. Each operation runs in a task of its own, on one
+of the threads. A thread performs one operation at a time.
 
 An operation that ends as `info` may still take effect later. So its thread continues under a new process number, with a
 new client.
@@ -12,6 +15,7 @@ look concurrent.
 
 import asyncio
 import traceback
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -31,7 +35,7 @@ from sunder.history.generator import (
     any_of,
     bit,
 )
-from sunder.history.op import HOLD, NEMESIS, UNCHANGED, Op
+from sunder.history.op import HOLD, NEMESIS, UNCHANGED, Op, Process
 from sunder.history.recorder import Recorder
 from sunder.workloads.invoker import Invoker, Invokers
 
@@ -43,6 +47,9 @@ UNWIND_NS = SECOND
 
 REST_NS_MIN, REST_NS_MAX = MS, 128 * MS
 
+RETRY_NS = 250 * MS
+"""How long sunder's own clients rest when an operation has failed on all their nodes."""
+
 
 @dataclass(slots=True)
 class Backoff:
@@ -52,7 +59,7 @@ class Backoff:
 
     def after(self, done: Op) -> int:
         """Returns how many nanoseconds the client rests after this completion. The time doubles with each failure."""
-        if done.type == "ok" or (done.error or "").endswith(UNCHANGED):
+        if not _has_failed(done):
             self.failures = 0
             return 0
         self.failures = min(self.failures + 1, 32)
@@ -60,17 +67,172 @@ class Backoff:
 
 
 @dataclass(slots=True)
-class _Worker:
-    """A thread. It performs one operation at a time."""
+class Worker:
+    """Performs one operation at a time. Call `begin`, `perform` and `complete` for each.
 
-    thread: int
-    process: Any
-    """The current process number. After an operation that ended as `info`, the thread gets a new one."""
+    An exception of the invoker, or a wrong answer, is an error of the harness. It is added to `errors`, and the operation
+    ends as `info`. Only a UsageError is raised.
+    """
+
+    invokers: Callable[[Any, str], Invoker]
+    recorder: Recorder
+    errors: list[str]
+    process: Process = ""
     invoker: Invoker | None = None
     op: Op | None = None
     """The open operation."""
+
+    def begin(self, ask: Ask, node: str | None) -> Op | None:
+        """Records the invocation. Returns its completion if the operation cannot be performed."""
+        template = Op(self.process, "invoke", ask.f, ask.key, ask.value, None, node, ask.meta)
+        try:
+            self.invoker = self.invoker or self.invokers(self.process, node or "")
+            op = self.invoker.prepare(template)
+            if op is not template and (wrong := _mismatch(template, op, ("invoke",))):
+                raise TypeError(f"prepare of {template.f!r} {wrong}: return the given operation, filled in")
+        except Exception as problem:
+            self.op = op = self.recorder.invoke(template)
+            return self.spoil(op, f"{describe(problem)} before {op.f!r} was invoked", problem)
+        self.op = self.recorder.invoke(op)
+        return None
+
+    async def perform(self) -> Op:
+        """Returns the completion of the open operation, but does not record it."""
+        op = self.op
+        assert op is not None and self.invoker is not None
+        try:
+            done = await self.invoker.invoke(op, self.recorder)
+        except UsageError:
+            raise
+        except Exception as problem:
+            return self.spoil(op, f"{describe(problem)} during {op.f!r}", problem)
+        if wrong := _mismatch(op, done, ("ok", "fail", "info")):
+            return self.spoil(op, f"the client's invoke of {op.f!r} {wrong}: return op.complete_as(...)")
+        return done
+
+    def complete(self, done: Op) -> Op:
+        """Records the completion of the open operation, and returns it."""
+        op = self.op
+        assert op is not None
+        if done.type != "info" and self.recorder.has_open_parts(op):
+            done = self.spoil(op, f"the client completed {op.f!r} while one of its requests was still open")
+        self.op = None
+        return self.recorder.complete(done)
+
+    def spoil(self, op: Op, message: str, problem: BaseException | None = None) -> Op:
+        """Notes an error of the harness, unless the operation was abandoned. Returns a completion for it."""
+        if op is self.op:
+            self._note(f"event {op.index}, process {op.process}: {message}", problem)
+        return op.complete_as("info", error=message, harness_error=True)
+
+    def close(self) -> None:
+        """Closes the client. The next operation gets a new one."""
+        client, self.invoker = self.invoker, None
+        try:
+            if client is not None:
+                client.close()
+        except Exception as problem:
+            self._note(f"{describe(problem)} while closing the client of process {self.process}", problem)
+
+    def _note(self, message: str, problem: BaseException | None) -> None:
+        # Problems with the machine need no traceback, because their messages already say what to do.
+        if problem is not None and not isinstance(problem, NodeProblem):
+            message = "".join(traceback.format_exception(problem)) + message
+        self.errors.append(message)
+
+
+# sunder's own operations
+
+
+@dataclass
+class OwnClient:
+    """Performs sunder's own operations. After a failure, it connects again, to the next of its nodes."""
+
+    worker: Worker
+    nodes: Sequence[str]
+    name: Callable[[], Process]
+    """Returns the name of the process for each new connection."""
+    keeps_connection: bool = True
+
+    async def perform(self, ask: Ask) -> Op:
+        """Makes one attempt, and returns its completion."""
+        worker = self.worker
+        if worker.invoker is None:
+            worker.process = self.name()
+        done = worker.complete(worker.begin(ask, self.nodes[0]) or await worker.perform())
+        has_failed = _has_failed(done)
+        if has_failed:
+            self.nodes = (*self.nodes[1:], self.nodes[0])
+        if has_failed or not self.keeps_connection:  # a late answer must not reach the next request
+            self.close()
+        return done
+
+    def close(self) -> None:
+        self.worker.close()
+
+
+def is_ok(done: Op | None) -> bool:
+    return done is not None and done.type == "ok"
+
+
+async def perform_all(
+    world: RunningWorld,
+    clients: Sequence[OwnClient],
+    asks: Sequence[Ask],
+    *,
+    patience_seconds: float = 0,
+    accepts: Callable[[Op], bool] = lambda done: True,
+    goes_on: Callable[[], bool] = lambda: True,
+) -> list[Op | None]:
+    """Shares operations among clients. Returns the last completion of each, or None if it was never tried.
+
+    A client tries an operation on each of its nodes. If all fail, it rests, and goes on with the next operation. Later,
+    the failed ones are tried again, and so are those whose answer it does not accept. Clients give up at a failure that
+    comes `patience_seconds` after the last success, and after an error of the harness.
+    """
+    results: list[Op | None] = [None] * len(asks)
+    left, served_ns = dict.fromkeys(range(len(asks))), world.now_ns()
+
+    def is_late() -> bool:
+        return world.now_ns() >= served_ns + patience_seconds * SECOND
+
+    async def work(client: OwnClient, waiting: Iterator[int]) -> None:
+        nonlocal served_ns, patience_seconds
+        for at in waiting:
+            for _ in client.nodes:
+                if not goes_on():
+                    return
+                done = results[at] = await client.perform(asks[at])
+                if done.type == "ok":
+                    if accepts(done):
+                        served_ns = world.now_ns()
+                        del left[at]
+                    break
+                if done.meta.get("harness_error"):
+                    patience_seconds = 0
+            else:
+                if is_late():
+                    return
+                await world.sleep(RETRY_NS)
+
+    while True:
+        waiting = iter([*left])
+        await asyncio.gather(*(work(client, waiting) for client in clients))
+        if not left or is_late() or not goes_on():
+            return results
+        await world.sleep(RETRY_NS)
+
+
+# The load and the faults
+
+
+@dataclass(slots=True)
+class _Thread:
+    number: int
+    worker: Worker
+    """After an operation that ended as `info`, its process gets a new number."""
     task: Any = None
-    """The task that performs this operation."""
+    """The task that performs the open operation."""
     backoff: Backoff = field(default_factory=Backoff)
 
 
@@ -102,10 +264,14 @@ class Interpreter:
         self.nemesis_grace_ns = max(self.grace_ns, self.nemesis_grace_ns)
         self.errors: list[str] = []
         self._is_stopped = False
-        self._workers = {
-            thread: _Worker(thread, self._unused_process(thread)) for thread in range(concurrency)
+        self._threads = {
+            number: _Thread(
+                number, Worker(self.invokers, self.recorder, self.errors, self._unused_process(number))
+            )
+            for number in range(concurrency)
         }
-        self._workers[NEMESIS_THREAD] = _Worker(NEMESIS_THREAD, NEMESIS, self.nemesis)
+        nemesis = Worker(lambda *_: self.nemesis, self.recorder, self.errors, NEMESIS, self.nemesis)
+        self._threads[NEMESIS_THREAD] = _Thread(NEMESIS_THREAD, nemesis)
         self._client_threads = (1 << (concurrency + 1)) - 2  # one bit for each client, as in Context.free
         self._busy = 0
         self._invoked = 0
@@ -145,10 +311,11 @@ class Interpreter:
 
     def close(self) -> None:
         """Cancels the open operations, and closes all clients."""
-        for worker in self._workers.values():
-            if worker.op is not None:
-                self._cancel(worker)
-            self._close_client(worker)
+        for thread in self._threads.values():
+            if thread.worker.op is not None:
+                self._cancel(thread)
+                thread.worker.op = None
+            thread.worker.close()
 
     @property
     def is_stopped(self) -> bool:
@@ -227,121 +394,77 @@ class Interpreter:
     # Operations
 
     def _invoke(self, context: Context, ask: Ask) -> None:
-        thread = ask.thread
-        if thread is None:
+        number = ask.thread
+        if number is None:
             assert context.free, f"the generator asks for {ask} while no client is free"
-            thread = context.pick()
-        assert thread in self._workers, f"there is no thread {thread} for {ask}"
-        worker = self._workers[thread]
-        assert worker.op is None, f"the generator gives {ask} to thread {thread}, which is busy"
+            number = context.pick()
+        assert number in self._threads, f"there is no thread {number} for {ask}"
+        thread = self._threads[number]
+        assert thread.worker.op is None, f"the generator gives {ask} to thread {number}, which is busy"
         # A thread keeps its node when its process changes, so that the operations of a shrunk schedule reach the same
         # nodes.
-        node = self.world.nodes[thread % len(self.world.nodes)]
-        of_nemesis = thread == NEMESIS_THREAD
-        template = Op(
-            worker.process, "invoke", ask.f, ask.key, ask.value, None, None if of_nemesis else node, ask.meta
+        of_nemesis = number == NEMESIS_THREAD
+        failed = thread.worker.begin(
+            ask, None if of_nemesis else self.world.nodes[number % len(self.world.nodes)]
         )
-        problem: Exception | None = None
-        try:
-            worker.invoker = worker.invoker or self.invokers(worker.process, node)
-            op = worker.invoker.prepare(template)
-            if op is not template and (wrong := _mismatch(template, op, ("invoke",))):
-                raise TypeError(f"prepare of {template.f!r} {wrong}: return the given operation, filled in")
-        except Exception as raised:
-            problem, op = raised, template
-        worker.op = op = self.recorder.invoke(op)
-        self._busy |= bit(thread)
+        self._busy |= bit(number)
         self._invoked += 1
-        if problem is None:
-            name = "nemesis" if of_nemesis else f"client {thread}"
-            worker.task = self.world.spawn(self._perform(worker, op), name=name)
+        if failed is None:
+            name = "nemesis" if of_nemesis else f"client {number}"
+            thread.task = self.world.spawn(self._perform(thread), name=name)
         else:
-            message = f"{describe(problem)} before {op.f!r} was invoked"
-            self._finish(worker, op, self._harness_error(op, message, problem))
+            self._finish(thread, failed)
 
-    async def _perform(self, worker: _Worker, op: Op) -> None:
-        assert worker.invoker is not None
-        message, problem, done = "", None, None
+    async def _perform(self, thread: _Thread) -> None:
+        worker, op = thread.worker, thread.worker.op
+        assert op is not None
         try:
             try:
-                done = await worker.invoker.invoke(op, self.recorder)
-            except UsageError:
-                raise
+                done = await worker.perform()
             except asyncio.CancelledError as raised:
-                message, problem = f"the client cancelled itself during {op.f!r}", raised
-            except Exception as raised:
-                message, problem = f"{describe(raised)} during {op.f!r}", raised
-            if worker.op is not op:  # the operation was cancelled
-                return
-            if not message and (wrong := _mismatch(op, done, ("ok", "fail", "info"))):
-                message = f"the client's invoke of {op.f!r} {wrong}: return op.complete_as(...)"
-            if done is None or message:
-                done = self._harness_error(op, message, problem)
-            self._finish(worker, op, done)
+                done = worker.spoil(op, f"the client cancelled itself during {op.f!r}", raised)
+            if worker.op is op:  # otherwise, the operation was abandoned
+                self._finish(thread, done)
         except Exception as problem:
             # End the run, because the history cannot be written or an assertion failed.
             self._failure = problem
             self._wake.set()
 
-    def _finish(self, worker: _Worker, op: Op, done: Op) -> None:
+    def _finish(self, thread: _Thread, done: Op) -> None:
         """Records the completion and frees the thread."""
-        process = op.process
-        if self.recorder.depth(process) > 1 and done.type != "info":
-            done = self._harness_error(
-                op, f"the client completed {op.f!r} while one of its requests was still open"
-            )
-        self.recorder.complete(done)
-        worker.op = None
-        self._busy &= ~bit(worker.thread)
+        worker, op = thread.worker, thread.worker.op
+        assert op is not None
+        done = worker.complete(done)
+        self._busy &= ~bit(thread.number)
         rest_ns = done.meta.get(HOLD, 0)
-        if self.is_unpaced and worker.thread != NEMESIS_THREAD:
+        if self.is_unpaced and thread.number != NEMESIS_THREAD:
             # Simulated time advances only while all clients wait.
             was_instant = self.world.now_ns() == op.time
-            rest_ns = max(rest_ns, worker.backoff.after(done), REST_NS_MIN * was_instant)
+            rest_ns = max(rest_ns, thread.backoff.after(done), REST_NS_MIN * was_instant)
         if rest_ns:
-            self._resting[worker.thread] = self.world.now_ns() + rest_ns
-        if done.type == "info" and isinstance(process, int):
-            self.recorder.retire(process)
-            self._close_client(worker)
-            worker.process = self._unused_process(process + self.concurrency)
+            self._resting[thread.number] = self.world.now_ns() + rest_ns
+        if done.type == "info" and isinstance(op.process, int):
+            self.recorder.retire(op.process)
+            worker.close()
+            worker.process = self._unused_process(op.process + self.concurrency)
         if not self._sleeps_through:
             self._wake.set()
-
-    def _harness_error(self, op: Op, message: str, problem: BaseException | None = None) -> Op:
-        """Records an error of the harness. Returns a completion for the operation that failed."""
-        self._note(f"event {op.index}, process {op.process}: {message}", problem)
-        return op.complete_as("info", error=message, harness_error=True)
-
-    def _note(self, message: str, problem: BaseException | None = None) -> None:
-        # Problems with the machine need no traceback, because their messages already say what to do.
-        if problem is not None and not isinstance(problem, NodeProblem):
-            message = "".join(traceback.format_exception(problem)) + message
-        self.errors.append(message)
 
     # The end
 
     def _abandon_all(self, grace_ns: int) -> None:
         """Cancels all open operations. The caller has already waited `grace_ns` for them."""
-        for worker in self._workers.values():
-            op = worker.op
-            if op is None or (worker.thread == NEMESIS_THREAD and grace_ns < self.nemesis_grace_ns):
+        for thread in self._threads.values():
+            op = thread.worker.op
+            if op is None or (thread.number == NEMESIS_THREAD and grace_ns < self.nemesis_grace_ns):
                 continue
-            self._cancel(worker)
+            self._cancel(thread)
             error = f"abandoned, because it did not complete within {grace_ns / SECOND:g} s"
-            self._finish(worker, op, op.complete_as("info", error=error))
+            self._finish(thread, op.complete_as("info", error=error))
 
-    def _cancel(self, worker: _Worker) -> None:
-        worker.op = None
-        worker.task.cancel()
-        self._cancelled.append((worker.thread, worker.task))
-
-    def _close_client(self, worker: _Worker) -> None:
-        client, worker.invoker = worker.invoker, None
-        try:
-            if client is not None:
-                client.close()
-        except Exception as problem:
-            self._note(f"{describe(problem)} while closing the client of process {worker.process}", problem)
+    def _cancel(self, thread: _Thread) -> None:
+        thread.task.cancel()
+        self._cancelled.append((thread.number, thread.task))
 
     async def _unwind(self) -> None:
         """Waits briefly for the cancelled operations to end. Reports an error for each one that does not end."""
@@ -354,7 +477,12 @@ class Interpreter:
                 break
             pause_ns = UNWIND_NS // 100 if pause_ns else 1
         for thread in left:
-            self._note(f"the client of thread {thread} does not end when it is cancelled")
+            self.errors.append(f"the client of thread {thread} does not end when it is cancelled")
+
+
+def _has_failed(done: Op) -> bool:
+    """Whether the database has not served an operation. A compare-and-set that finds another value was served."""
+    return done.type != "ok" and not (done.error or "").endswith(UNCHANGED)
 
 
 def _mismatch(op: Op, made: object, types: tuple[str, ...]) -> str:

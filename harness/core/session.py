@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -21,6 +21,7 @@ from sunder.harness.core.database import Database
 from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.alarms import record_alarms
 from sunder.harness.core.nemesis import Nemesis
@@ -104,6 +105,20 @@ class Session:
             if isinstance(self.workload, Several)
             else connect(self.workload)
         )
+
+    def open_client(
+        self,
+        name: str | Callable[[], str],
+        nodes: Sequence[str],
+        *,
+        invokers: Callable[[Any, str], Invoker] | None = None,
+        is_recorded: bool = True,
+        keeps_connection: bool = True,
+    ) -> OwnClient:
+        """Returns a client for sunder's own operations. By default, they are those of the workload."""
+        recorder = self.recorder if is_recorded else Recorder(None, self.world.now_ns)
+        worker = Worker(invokers or self.invoker, recorder, self.errors)
+        return OwnClient(worker, nodes, name if callable(name) else lambda: name, keeps_connection)
 
     def list_final_keys(self) -> list[str]:
         """Returns the keys of this session's workload to read at the end."""

@@ -15,11 +15,12 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.declaration import methods_of
 from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.parts import Timing
 from sunder.harness.core.world import Tell
 from sunder.history import journal
 from sunder.history.generator import draws, sequence
-from sunder.history.op import UNCHANGED, Header, Op
+from sunder.history.op import UNCHANGED, Header
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import API, WORKLOADS
@@ -127,24 +128,24 @@ async def perform(
 ) -> None:
     """Performs the first operations of a workload one after another. Raises Wrong if they fail or break a guarantee."""
     kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
-    recorder = Recorder(kept, time.monotonic_ns)
-    client = workload.invoker(connection, 0, options)
+    worker = Worker(
+        lambda *_: workload.invoker(connection, 0, options), Recorder(kept, time.monotonic_ns), []
+    )
+    client = OwnClient(worker, [connection.node], lambda: 0)
     tried, succeeded = set[str](), set[str]()
     try:
         if workload.name in ("register", "set", "cas-register"):
             guaranteed = guarantees.get("linearizability")
             await _check_new_key(connection, guaranteed, compares=workload.name != "register")
         for ask in islice(sequence(workload.generator(options), draws(1)), OPERATIONS):
-            asked = client.prepare(Op(0, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
-            asked = recorder.invoke(asked)
-            tried.add(asked.f)
-            done = recorder.complete(await client.invoke(asked, recorder))
+            done = await client.perform(ask)
+            tried.add(done.f)
             if done.type == "ok":
                 succeeded.add(done.f)
             elif UNCHANGED not in (done.error or ""):
                 raise Wrong(f"{ask.f} of {ask.key} failed: {done.error}")
     finally:
-        client.close()
+        connection.close()
     if never := tried - succeeded:
         first = (
             ": `cas` with `old` = None must store the first value of a key" if workload.name == "set" else ""

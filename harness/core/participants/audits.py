@@ -30,8 +30,8 @@ BACKLOG_MAX = 3
 
 WAITING_MAX = 1_000
 
-ATTEMPTS_MAX = 3
-"""The sample ends when this many turns through all nodes have read no key."""
+SAMPLE_PATIENCE_SECONDS = 1.0
+"""The sample ends when no key could be read for this long."""
 
 UNREAD_MAX = 600
 """This many keys of the sample get final reads, if they could not be read before."""
@@ -81,11 +81,7 @@ class Audits(Participant):
         """Reads the sample. Keys that cannot be read now get final reads."""
         waiting = [key for retired in (*self._waiting, *self._recent) for key in retired.keys]
         unread = [*dict.fromkeys([*waiting, *sorted(self._keys.list_retired())])]
-        failures = 0
-        while unread and failures < ATTEMPTS_MAX:
-            await self._world.sleep(LOOK_NS * failures)
-            before, unread = unread, await audit(self._session, unread)
-            failures = failures + 1 if len(unread) == len(before) else 0
+        unread = await audit(self._session, unread, patience_seconds=SAMPLE_PATIENCE_SECONDS)
         self._session.recorder.observe(AUDITED, self._last_retired)
         self._keys.wanted += [*await self._ask_judge(self._follower.list_unsettled), *unread[:UNREAD_MAX]]
 

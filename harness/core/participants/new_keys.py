@@ -7,10 +7,11 @@ from contextlib import closing
 from itertools import islice
 from typing import Any
 
+from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Replication
-from sunder.harness.core.rounds.reads import RETRY_NS, Unrecorded, ask_for
+from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, Ask, sequence, skip_operations
 from sunder.history.op import READER, SAME_KEYS, Op
@@ -52,18 +53,18 @@ async def _find_unusable_key(session: Session) -> str:
     if not writes:
         return ""
     end_ns = world.now_ns() + PATIENCE_NS
-    with closing(Unrecorded(session)) as own:
-        while world.now_ns() < end_ns:
-            for node in world.nodes:
+    while world.now_ns() < end_ns:
+        for node in world.nodes:
+            with closing(session.open_client(READER, [node], is_recorded=False)) as client:
                 for ask, key in writes:
-                    await own.perform(session, node, READER, ask)
-                    found = await own.perform(session, node, READER, ask_for(session, key))
-                    blank = await own.perform(session, node, READER, ask_for(session, f"{key}9"))
-                    if found.type == "ok" and _show(found) not in (None, [], _show(blank)):
-                        return ""
+                    await client.perform(ask)
+                    found = await client.perform(ask_for(session, key))
+                    blank = await client.perform(ask_for(session, f"{key}9"))
                     if found.type != "ok":  # each further read would probably fail as well
                         break
-            await world.sleep(RETRY_NS)
+                    if _show(found) not in (None, [], _show(blank)):
+                        return ""
+        await world.sleep(RETRY_NS)
     return writes[0][1]
 
 

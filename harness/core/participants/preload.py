@@ -2,28 +2,25 @@
 
 import asyncio
 import random
-from collections.abc import Iterator
-from contextlib import closing
-from functools import lru_cache
+from contextlib import ExitStack, closing
+from functools import lru_cache, partial
 
 import msgspec
 
 from sunder.checkers.health.preload import ReadBack
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.interpreter import OwnClient, is_ok, perform_all
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.session import Session
-from sunder.history.op import READER
+from sunder.history.generator import Ask
+from sunder.history.op import READER, Op
+from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Connection, Definite, Indefinite
 
 VALUE_BYTES = 100_000
 """The size of each value. Many databases refuse values of more than 1 MB."""
-
-RETRY_NS = 100_000_000
-
-ATTEMPTS_MAX = 100
-"""The run ends if this many attempts to write the same value fail, for example because the database is full."""
 
 MB = 1_000_000
 
@@ -51,35 +48,27 @@ async def preload(session: Session) -> None:
     Raises NodeProblem if a value cannot be written.
     """
     test, world = session.test, session.world
-    waiting = iter(range(_count(session)))
 
-    async def write(connection: Connection, numbers: Iterator[int]) -> None:
-        for number in numbers:
-            await _write_key(session, connection, KEY.format(number), _value(session.test.seed, number))
-            if session.progress is not None:
-                done = f"preload {number * VALUE_BYTES // MB} of {test.preload_mb} MB"
-                session.progress(Progress(phase=done, seconds=world.now_ns() / 1e9, total_seconds=0))
+    def show_progress(done: Op) -> bool:
+        if session.progress is not None:
+            phase = f"preload {done.value * VALUE_BYTES // MB} of {test.preload_mb} MB"
+            session.progress(Progress(phase=phase, seconds=world.now_ns() / 1e9, total_seconds=0))
+        return True
 
-    nodes = [world.nodes[i % len(world.nodes)] for i in range(test.concurrency)]
-    connections = [_connection(session, node, "preload") for node in nodes]
-    try:
-        await asyncio.gather(*(write(each, waiting) for each in connections))
-    finally:
-        for connection in connections:
-            connection.close()
+    asks, seconds = (
+        [_ask("put", n) for n in range(_count(session))],
+        Timing.of(session.database).last_read_seconds,
+    )
+    with ExitStack() as stack:
+        nodes = (world.nodes[i % len(world.nodes)] for i in range(test.concurrency))
+        clients = [stack.enter_context(closing(_open(session, "preload", node))) for node in nodes]
+        results = await perform_all(world, clients, asks, patience_seconds=seconds, accepts=show_progress)
+    for done in results:
+        if done and not is_ok(done):
+            raise NodeProblem(
+                f"the database cannot store {test.preload_mb} MB: {done.key} failed with {done.error}"
+            )
     await world.start()  # the nodes are already running, so this only sets the clock to zero
-
-
-async def _write_key(session: Session, connection: Connection, key: str, value: str) -> None:
-    error = ""
-    for _ in range(ATTEMPTS_MAX):
-        try:
-            await connection.put(key, value)
-            return
-        except (Definite, Indefinite) as problem:
-            error = str(problem)
-            await session.world.sleep(RETRY_NS)
-    raise NodeProblem(f"the database cannot store {session.test.preload_mb} MB: {key} failed with {error}")
 
 
 async def read_preloaded(session: Session) -> None:
@@ -94,43 +83,60 @@ async def read_preloaded(session: Session) -> None:
     readers = readers or dict.fromkeys(present[:1], "preload")
 
     async def read(node: str) -> None:
-        with closing(_connection(session, node, readers[node])) as connection:
-            found = await _read_back(session, connection, sample)
-            session.recorder.observe("preload", msgspec.to_builtins(found), node=connection.node or node)
+        # Wrong answers are repeated too while others still improve, because a node may be catching up.
+        with closing(_open(session, readers[node], node)) as client:
+            results = await perform_all(
+                world,
+                [client],
+                [_ask("get", number) for number in sample],
+                patience_seconds=Timing.of(session.database).last_read_seconds,
+                accepts=lambda done: done.value == "intact",
+            )
+        tried = [done for done in results if done]
+        intact, lost, changed = (
+            tuple(done.key for done in tried if done.value == state)
+            for state in ("intact", "lost", "changed")
+        )
+        error = next((done.error or "" for done in tried if not is_ok(done)), "")
+        found = ReadBack(len(sample), len(intact), lost, changed, error)
+        session.recorder.observe(
+            "preload", msgspec.to_builtins(found), node=(tried and tried[-1].node) or node
+        )
 
     await asyncio.gather(*map(read, readers))
 
 
-async def _read_back(session: Session, connection: Connection, sample: list[int]) -> ReadBack:
-    """Reads each value. Repeats wrong answers and errors while others still improve, because a node may be catching up."""
-    world, patience_ns = session.world, int(Timing.of(session.database).last_read_seconds * 1e9)
-    waiting, wrong, error = dict.fromkeys(sample), dict[int, str](), ""
-    end_ns = world.now_ns() + patience_ns
-    while waiting and world.now_ns() < end_ns:
-        for number in [*waiting]:
-            try:
-                values = (await connection.get(KEY.format(number))).values
-            except (Definite, Indefinite) as problem:
-                error = str(problem)
-                if world.now_ns() > end_ns:
-                    break
-                continue
-            if _value(session.test.seed, number) in values:
-                del waiting[number]
-                wrong.pop(number, None)
-                end_ns = world.now_ns() + patience_ns
-            else:
-                wrong[number] = "changed" if values else "lost"
-        if waiting:
-            await world.sleep(5 * RETRY_NS)
-    lost, changed = (tuple(KEY.format(n) for n in wrong if wrong[n] == kind) for kind in ("lost", "changed"))
-    unread = error if len(waiting) > len(wrong) else ""
-    return ReadBack(len(sample), len(sample) - len(waiting), lost, changed, unread)
+class _Values:
+    """Writes and reads large values under plain keys, whatever the workload is. Each operation has the number of its value."""
+
+    def __init__(self, session: Session, process: str, node: str) -> None:
+        self._connection: Connection = session.cluster.open_connection("register", node, process)
+        self._seed = session.test.seed
+
+    def prepare(self, op: Op) -> Op:
+        return msgspec.structs.replace(op, node=self._connection.node)
+
+    async def invoke(self, op: Op, recorder: Recorder) -> Op:
+        value = _value(self._seed, op.value)
+        try:
+            if op.f == "put":
+                await self._connection.put(op.key, value)
+                return op.complete_as("ok", op.value)
+            found = (await self._connection.get(op.key)).values
+        except (Definite, Indefinite) as problem:
+            return op.complete_as("fail", error=str(problem))
+        return op.complete_as("ok", "intact" if value in found else "changed" if found else "lost")
+
+    def close(self) -> None:
+        self._connection.close()
 
 
-def _connection(session: Session, node: str, client: str) -> Connection:
-    """Returns a connection that stores text under plain keys, whatever the workload of the run is."""
-    return session.cluster.open_connection("register", node, client)
+def _open(session: Session, name: str, node: str) -> OwnClient:
+    return session.open_client(name, [node], invokers=partial(_Values, session), is_recorded=False)
+
+
+def _ask(f: str, number: int) -> Ask:
+    return Ask(f, KEY.format(number), number)
 
 
 def _count(session: Session) -> int:

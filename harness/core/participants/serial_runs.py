@@ -16,9 +16,9 @@ from sunder.checkers.api.differences import list_differences
 from sunder.checkers.api.serial import Seen, Specification
 from sunder.checkers.api.variation import list_scalars
 from sunder.harness.core.cluster.caller import Caller, CaseRun
+from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Timing
-from sunder.harness.core.rounds.reads import RETRY_NS
 from sunder.harness.core.session import Session
 from sunder.history.op import READER, Op
 from sunder.workloads.api import draw_serial_case

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import chain, groupby
 from typing import Any
 
 import msgspec
@@ -17,8 +18,9 @@ import msgspec
 from sunder.checkers.health.agreement import Round, describe_keys
 from sunder.checkers.registers.overwrites import UNORDERED
 from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.interpreter import OwnClient, perform_all
 from sunder.harness.core.parts import Replication, Timing
-from sunder.harness.core.rounds.reads import Unrecorded, ask_for, count_readers
+from sunder.harness.core.rounds.reads import ask_for, count_readers
 from sunder.harness.core.rounds.stopwatch import PAUSE_NS_MIN, Stopwatch
 from sunder.harness.core.session import Session
 from sunder.history.op import PROBE, READER, Op
@@ -156,7 +158,8 @@ class KeyComparison(Comparison):
         self._expected = expected
         self._keys = [_Key(part, key, 1) for part, key in keys]
         self._lacks_write: Callable[[Any, Sequence[Any]], bool] = lambda key, values: False
-        self._own = Unrecorded(session)
+        self._clients: dict[tuple[str, str], list[OwnClient]] = {}
+        """The readers of each workload and node."""
         self._serving: list[str] = []
         """The nodes that have answered a read."""
         self._errors: dict[str, str | None] = {}
@@ -181,7 +184,7 @@ class KeyComparison(Comparison):
         world, watch, attempts = self._world, self._stopwatch, 0
         for key in self._keys if self._is_judged else ():
             key.needed = CONFIRMATIONS
-        with closing(self._own):
+        with closing(self):
             while True:
                 attempts += self._recovered_ns is not None
                 await self._find_serving_nodes()
@@ -202,6 +205,10 @@ class KeyComparison(Comparison):
             written = self._session.keys.written_ns
             times = (watch.measure_agreement(key.since_ns, written.get(key.name, 0)) for key in self._keys)
             watch.record(max(times) if self._has_agreed else None, "keys", tuple(self._serving))
+
+    def close(self) -> None:
+        for client in chain(*self._clients.values()):
+            client.close()
 
     async def _find_serving_nodes(self) -> None:
         """Tries the nodes that have not answered yet. If one of them does, all keys must be compared again."""
@@ -244,26 +251,28 @@ class KeyComparison(Comparison):
 
     async def _read(self, node: str, keys: Sequence[_Key]) -> dict[int, Op]:
         """Reads keys through a node. Returns the completion of each successful read, by the position of its key."""
-        waiting, found = enumerate(keys), dict[int, Op]()
-        limit_seconds = Timing.of(self._session.database).last_read_seconds
+        limit_seconds, results = Timing.of(self._session.database).last_read_seconds, list[Op | None]()
         stop_ns = self._world.now_ns() + limit_seconds * 1e9
-        if keys:
+
+        def goes_on() -> bool:
+            self._session.report_progress()
+            return self._world.now_ns() < stop_ns
+
+        for name, group in groupby(keys, lambda key: key.part.workload.name):
+            own, clients = [*group], self._clients.setdefault((name, node), [])
+            part, count = own[0].part, count_readers(self._session, len(own))
+            clients += [
+                part.open_client(f"{READER}-{node}/{number}", [node], is_recorded=False)
+                for number in range(len(clients), count)
+            ]
+            asks = [ask_for(part, key.name, final=True) for key in own]
+            results += await perform_all(self._world, clients[:count], asks, goes_on=goes_on)
+        found = {at: done for at, done in enumerate(results) if done and done.type == "ok"}
+        if len(found) < len(keys):
+            errors = (done.error for done in results if done and done.type != "ok")
+            self._errors[node] = next(errors, f"it had answered only some keys after {limit_seconds:g} s")
+        elif keys:
             self._errors.pop(node, None)
-
-        async def work(number: int) -> None:
-            for at, key in waiting:
-                if self._world.now_ns() >= stop_ns:
-                    self._errors[node] = f"it had answered only some keys after {limit_seconds:g} s"
-                    return
-                ask = ask_for(key.part, key.name, final=True)
-                done = await self._own.perform(key.part, node, f"{READER}-{node}/{number}", ask)
-                if done.type != "ok":
-                    self._errors[node] = done.error
-                    return  # each further read would probably fail as well
-                found[at] = done
-                self._session.report_progress()
-
-        await asyncio.gather(*map(work, range(count_readers(self._session, len(keys)))))
         return found
 
     def _summarize(self) -> Round:

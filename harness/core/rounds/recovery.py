@@ -1,25 +1,23 @@
 """The recovery at the end of a run: all faults have ended, and the cluster serves clients again, also with a new key."""
 
 from collections.abc import Sequence
-from contextlib import suppress
-from itertools import islice
+from contextlib import closing, suppress
+from functools import partial
+from itertools import count, islice
 
 import msgspec
 
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.verdict import Undecidable
-from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
-from sunder.harness.core.rounds.reads import RETRY_NS
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skip_operations
 from sunder.history.journal import read_journal
-from sunder.history.op import Op
-from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000
@@ -121,7 +119,7 @@ async def _use_new_key(session: Session) -> str:
     This shows that the system works again after the faults. Other keys remain unchanged, so the final reads see the
     effects of the faults. Returns the new key, or "" if the workload cannot use one.
     """
-    workload, world, recorder = session.workload, session.world, session.recorder
+    workload, world = session.workload, session.world
     # An operation of this workload may use several keys, so one new key is not enough.
     if isinstance(workload, PassThrough):
         return ""
@@ -130,38 +128,18 @@ async def _use_new_key(session: Session) -> str:
     generator = skip_operations(workload.generator(options), NEW_KEY_FIRST)
     if generator is None:
         return ""
-    new_key = ""
-    missing = {*workload.operations}
-    attempt = unanswered = 0
+    new_key, missing, names = "", {*workload.operations}, map(LATE.format, count(1))
     end_ns = world.now_ns() + max(session.test.recovery_ns, world.restart_ns)
-    client: Invoker | None = None
-    for ask in islice(sequence(generator, session.draw), NEW_KEY_OPERATIONS_MAX):
-        if not missing or not isinstance(ask.key, str) or world.now_ns() > end_ns:
-            break
-        node = world.nodes[attempt % len(world.nodes)]
-        # An operation without an answer may still take effect. So the next operation needs a new process.
-        process = LATE.format(unanswered + 1)
-        client = client or session.invoker(process, node, options)
-        new_key = NEW_KEY.format(ask.key)
-        op = Op(process, "invoke", ask.f, new_key, ask.value, node=node, meta=ask.meta)
-        invocation = recorder.invoke(client.prepare(op))
-        try:
-            done = await client.invoke(invocation, recorder)
-        except (NodeProblem, UsageError):
-            raise
-        except Exception as problem:  # a bug of the workload must not end the run before the final reads
-            error = f"{type(problem).__name__}: {problem} during {op.f!r} after the heal"
-            recorder.complete(invocation.complete_as("info", error=error, harness_error=True))
-            break
-        recorder.complete(done)
-        if done.type == "ok":
-            missing.discard(done.f)
-            continue
-        attempt += 1
-        unanswered += done.type == "info"
-        client.close()
-        client = None
-        await world.sleep(RETRY_NS)
-    if client is not None:
-        client.close()
+    invokers = partial(session.invoker, options=options)
+    with closing(session.open_client(lambda: next(names), world.nodes, invokers=invokers)) as client:
+        # Each attempt takes the next operation, because a write without an answer must not be repeated.
+        for ask in islice(sequence(generator, session.draw), NEW_KEY_OPERATIONS_MAX):
+            if not missing or not isinstance(ask.key, str) or world.now_ns() > end_ns:
+                break
+            new_key = NEW_KEY.format(ask.key)
+            done = await client.perform(msgspec.structs.replace(ask, key=new_key))
+            if done.type == "ok":
+                missing.discard(done.f)
+            else:
+                await world.sleep(RETRY_NS)
     return new_key

@@ -20,7 +20,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
-from sunder.harness.core.interpreter import Backoff
+from sunder.harness.core.interpreter import Backoff, Worker
 from sunder.harness.core.transport import Transport
 from sunder.harness.core.workers.messages import (
     CONNECTING,
@@ -116,6 +116,9 @@ class _Outbox:
         self._waiting.append(op)
         return op
 
+    def has_open_parts(self, op: Op) -> bool:
+        return False  # only built-in invokers run here
+
     def note(self, f: str, value: Any) -> None:
         self._waiting.append(Op(self._name, "info", f, value=value))
         self.flush()
@@ -160,8 +163,7 @@ class _Worker:
         self._routes = job.routes
         """The routes of the current operation. They stay the same, so that its request goes to the recorded node."""
         self._reported: object = None
-
-        self._invoker: Invoker | None = None
+        self._worker = Worker(self._make_invoker, cast("Any", self.outbox), [], job.process)
 
     def start(self, loop: asyncio.AbstractEventLoop | None) -> None:
         """Runs the worker on this loop. Without one, it gets a thread, in which a driver may run a loop of its own."""
@@ -185,17 +187,12 @@ class _Worker:
             except Exception as problem:
                 self.outbox.note(ERROR, f"{traceback.format_exc()}{describe(problem)}")
             finally:
-                if self._invoker is not None:
-                    self._invoker.close()
-                    await self._sleep(
-                        POLL_S * self._is_async
-                    )  # an `async` method `close` runs in the background
+                self._worker.close()
+                await self._sleep(POLL_S * self._is_async)  # an `async` method `close` runs in the background
 
     async def _perform_tickets(self) -> None:
-        job, outbox, backoff = self._job, self.outbox, Backoff()
-        recorder, decode = cast("Any", outbox), msgspec.msgpack.Decoder(Ask).decode
-        process, invoker = job.process, self._make_invoker(job.process)
-        report_ns = 0
+        worker, outbox, backoff = self._worker, self.outbox, Backoff()
+        decode, process, report_ns = msgspec.msgpack.Decoder(Ask).decode, self._job.process, 0
         while True:
             try:
                 ticket = self._tickets.recv(TICKET_BYTES_MAX, socket.MSG_DONTWAIT)
@@ -204,13 +201,14 @@ class _Worker:
             if ticket == STOP:
                 break
             ask, self._routes = decode(ticket), self.latest_routes
-            op = invoker.prepare(Op(process, "invoke", ask.f, ask.key, ask.value, meta=ask.meta))
-            done = await invoker.invoke(outbox.invoke(op), recorder)
+            done = worker.begin(ask, None) or await worker.perform()
+            if worker.errors:  # the pool completes the operation and its parts
+                outbox.note(ERROR, worker.errors[0])
+                break
             if done.type == "info":
-                invoker.close()  # this may hang, so do it while the operation's time limit still applies
-                process += job.concurrency
-                invoker = self._make_invoker(process)
-            outbox.complete(done)
+                worker.close()  # this may hang, so do it while the operation's time limit still applies
+                worker.process = process = process + self._job.concurrency
+            worker.complete(done)
             if done.time > report_ns:
                 report_ns = done.time + REPORT_NS
                 self._report_news()
@@ -241,7 +239,7 @@ class _Worker:
         else:
             time.sleep(seconds)
 
-    def _make_invoker(self, process: int) -> Invoker:
+    def _make_invoker(self, process: int, _node: str) -> Invoker:
         job, workload = self._job, WORKLOADS[self._job.workload]
 
         def connect(part: Workload) -> Invoker:
@@ -257,10 +255,7 @@ class _Worker:
             connection.announce = self._announce
             return part.invoker(connection, process, job.options)
 
-        self._invoker = (
-            SeveralInvoker(workload, connect) if isinstance(workload, Several) else connect(workload)
-        )
-        return self._invoker
+        return SeveralInvoker(workload, connect) if isinstance(workload, Several) else connect(workload)
 
     def _choose(self, connected: Node | None) -> Node | None:
         choices = self._routes.choices
