@@ -6,11 +6,14 @@ import socket
 import threading
 import time
 from base64 import b64decode, b64encode
+from ctypes import c_int64
 from http.client import HTTPConnection
-from importlib.util import find_spec
+
+import grpc
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 import sunder
-from sunder.harness.databases import _grpc
 from sunder.harness.databases.apis.etcd import EtcdApi
 
 CERTAIN = (3, 7, 12, 16)
@@ -132,11 +135,7 @@ class Etcd(sunder.Database):
         return getattr(self.client, "authentication", False)  # a derived class may have another client
 
     def problems(self):
-        if self.test.workload.name != "api":
-            return
-        if not all(map(find_spec, ("grpc", "google"))):
-            yield "the workload api needs a library for gRPC: run `pip install sunder-db[etcd]`"
-        if self.has_users():
+        if self.test.workload.name == "api" and self.has_users():
             yield "the clients of the workload api do not log in: leave out the option authentication"
 
     def set_up(self, cluster):
@@ -210,7 +209,7 @@ class Refused(Exception):
 
 
 class Client(EtcdApi):
-    """Uses etcd's HTTP gateway, which understands JSON. Only the workload `api` needs a library for gRPC."""
+    """Uses etcd's HTTP gateway, which understands JSON. Only `digest` and the workload `api` use gRPC."""
 
     definite = (Refused,)
     reads = sunder.option(
@@ -292,9 +291,14 @@ class Client(EtcdApi):
     def digest(self):
         # The hash covers all revisions since the last compaction, so it shows even a write that was later replaced.
         # Before etcd 3.6, the HTTP gateway cannot ask for it.
-        method = "/etcdserverpb.Maintenance/HashKV"
-        answer = _grpc.call(self.node, method, self.timeout_seconds, self.log_in(ADMINISTRATOR))
-        revision, compacted = _grpc.decode(answer[1])[3], max(0, answer.get(3, 0))
+        options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+        with grpc.insecure_channel(f"{self.node.address}:{self.node.port}", options) as channel:
+            call = channel.unary_unary("/etcdserverpb.Maintenance/HashKV", response_deserializer=read_fields)
+            try:
+                answer = call(b"", self.timeout_seconds, [*self.log_in(ADMINISTRATOR).items()])
+            except grpc.RpcError as problem:
+                raise RuntimeError(f"{problem.details()} ({problem.code().name})") from None
+        revision, compacted = read_fields(answer[1])[3], max(0, c_int64(answer.get(3, 0)).value)
         return revision, f"hash {answer.get(2, 0):08x} (compacted up to {compacted})"
 
     def ask(self, path, request):
@@ -392,6 +396,11 @@ class Watch:
             if not more:
                 raise ConnectionResetError("etcd closed the connection of the watch")
             self.unread += more
+
+
+def read_fields(message):
+    """Returns the fields of a protobuf message by their numbers. Numbers have no sign."""
+    return {each.field_number: each.data for each in UnknownFieldSet(Empty.FromString(message))}
 
 
 def read_event(event):

@@ -97,7 +97,7 @@ def test_the_tests_of_the_harness_have_the_folders_of_its_code() -> None:
             "databases (kafka); databases (dynamodb)",
         ),
         ("harness/databases/kafka/client.py", "databases (kafka)"),
-        ("harness/databases/kafka.py harness/databases/_grpc.py", "databases"),
+        ("harness/databases/kafka.py harness/databases/_google.py", "databases"),
         ("store/txdb/node.py", "simulation (txdb)"),
     ],
 )
