@@ -19,6 +19,7 @@ class _Looked(msgspec.Struct):
     """The fields that the `meta` of an observation may have."""
 
     stage: str | None = None
+    round: int | None = None
     deleted: Ids | None = None
     fault: int | None = None
 

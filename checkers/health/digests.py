@@ -1,8 +1,9 @@
 """Checks that all members report the same digest of their data once the clients have stopped.
 
-The harness calls the client's method `digest` on every node: once before the clients start, and repeatedly after the
-recovery (harness/core/participants/digests.py). It records each answer that differs from the node's previous one, and the
-last answer of each node. A member that only lags gets time: a difference counts only if it stays for the whole limit.
+The harness calls the client's method `digest` on every node: once before the clients start, and repeatedly after each
+round and after the last recovery (harness/core/participants/digests.py). It records each answer that differs from the node's
+previous one, and the last answer of each node if time runs out. A member that only lags gets time: a difference counts only
+if it stays for the whole limit. Only the comparison at the end proves the obligation.
 """
 
 from collections import Counter
@@ -46,6 +47,18 @@ class Digest(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.error or self.away or f"{self.digest or 'no digest'}{at}"
 
 
+class Catchup(msgspec.Struct, frozen=True, array_like=True):
+    """How one member caught up with the others in one comparison. The verdict's evidence `progress` lists them."""
+
+    at_seconds: float
+    """When the comparison got its first answer, since the start of the run."""
+    seconds: float | None
+    """How long the member took. 0 if its first answer was right, and None if none was."""
+    first: int | None
+    last: int | None
+    """The positions in its first and its last answer."""
+
+
 class _Answer(NamedTuple):
     op: Operation
     said: Digest
@@ -60,9 +73,32 @@ def find_common_digest(answers: Mapping[str, Sequence[Digest]]) -> Digest | None
     return next((each for each in reversed(first) if each.digest and all(each in o for o in others)), None)
 
 
+def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, is_loaded: bool = False) -> dict[str, int]:
+    """Returns for each node the index of the first answer with which it has caught up. Leaves out those that have not.
+
+    All have caught up when they have a common digest. While clients write, it is enough to reach the highest position among
+    the first answers.
+
+    >>> answers = {"n1": [Digest("c", 3), Digest("e", 5)], "n2": [Digest("a", 1), Digest("d", 4)]}
+    >>> find_arrivals(answers), find_arrivals(answers, is_loaded=True)
+    ({}, {'n1': 0, 'n2': 1})
+    """
+    if common := find_common_digest(answers):
+        return {node: own.index(common) for node, own in answers.items()}
+    firsts = (next((e.position for e in own if e.position is not None), None) for own in answers.values())
+    goal = max((position for position in firsts if position is not None), default=None)
+    if not is_loaded or goal is None:
+        return {}
+    reached = {
+        node: [at for at, each in enumerate(own) if each.position is not None and each.position >= goal]
+        for node, own in answers.items()
+    }
+    return {node: indexes[0] for node, indexes in reached.items() if indexes}
+
+
 class Digests(Checker):
     name = "digests"
-    claim = "all members report the same digest of their data at the end"
+    claim = "all members report the same digest of their data after each round, and at the end"
     subject = "run"
     guarantee = bool | DigestsGuarantee
     needs_recovery = True
@@ -71,6 +107,7 @@ class Digests(Checker):
     def check(self, history: History) -> Verdict:
         limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9
         before: list[Digest] = []
+        rounds: dict[str, dict[str, list[_Answer]]] = {}
         after: dict[str, list[_Answer]] = {node: [] for node in history.header.serving}
         for op in history.select_observations(OBSERVATION):
             try:
@@ -80,25 +117,80 @@ class Digests(Checker):
             if op.meta.get("stage") == "before":
                 before.append(said)
             else:
-                after.setdefault(str(op.node), []).append(_Answer(op, said))
-        away = {node: own[-1].said.away for node, own in after.items() if own and own[-1].said.away}
-        members = {node: own for node, own in after.items() if node not in away}
-        common = find_common_digest({node: [each.said for each in own] for node, own in members.items()})
-        found = [] if common else [*_find_differences(members, limit_ns)]
+                answers = rounds.setdefault(str(op.meta["round"]), {}) if "round" in op.meta else after
+                answers.setdefault(str(op.node), []).append(_Answer(op, said))
+        found: dict[object, Anomaly] = {}
+        progress: dict[str, list[Catchup]] = {}
+        unheard = Counter[str]()
+        for when, answers in {
+            **{f"round {n}": each for n, each in rounds.items()},
+            "the recovery": after,
+        }.items():
+            members = _leave_out_absent(answers)
+            for each in (
+                ()
+                if find_common_digest(_list_digests(members))
+                else _find_differences(members, limit_ns, when)
+            ):
+                found.setdefault((each.kind, each.key), each)
+            for node, catchup in _measure_catchups(members):
+                progress.setdefault(node, []).append(catchup)
+            unheard.update(
+                node for node, own in members.items() if answers is not after and not own[-1].said.digest
+            )
+        members = _leave_out_absent(after)
         evidence: dict[str, Any] = {
-            "digests": {node: str(own[-1].said) for node, own in members.items() if own}
+            "digests": {node: str(own[-1].said) for node, own in members.items() if own},
+            "progress": msgspec.to_builtins(progress),
         }
+        unjudged = [
+            f"the digest of {node}: {own[-1].said.away}" for node, own in after.items() if node not in members
+        ]
+        unjudged += [
+            f"the digest of {node} after {n} of the rounds: it gave none" for node, n in unheard.items()
+        ]
         return conclude(
             history,
             self,
-            found,
+            [*found.values()],
             evidence=evidence,
-            not_judged=[f"the digest of {node}: {why}" for node, why in away.items()],
-            proofs=[_prove_agreement(members, common, before)],
+            not_judged=unjudged,
+            proofs=[_prove_agreement(members, find_common_digest(_list_digests(members)), before)],
         )
 
 
-def _find_differences(members: Mapping[str, Sequence[_Answer]], limit_ns: float) -> Iterator[Anomaly]:
+def _leave_out_absent(answers: Mapping[str, Sequence[_Answer]]) -> dict[str, Sequence[_Answer]]:
+    return {node: own for node, own in answers.items() if not (own and own[-1].said.away)}
+
+
+def _list_digests(members: Mapping[str, Sequence[_Answer]]) -> dict[str, list[Digest]]:
+    return {node: [each.said for each in own] for node, own in members.items()}
+
+
+def _measure_catchups(members: Mapping[str, Sequence[_Answer]]) -> Iterator[tuple[str, Catchup]]:
+    """Yields how each member that gave a digest has caught up in one comparison."""
+    members = {node: own for node, own in members.items() if own and own[-1].said.digest}
+    is_loaded = any(own[0].op.meta.get("stage") == "loaded" for own in members.values())
+    if len(members) < 2 or (is_loaded and all(own[-1].said.position is None for own in members.values())):
+        return
+    digests = _list_digests(members)
+    arrivals = find_arrivals(digests, is_loaded=is_loaded)
+    if not arrivals:  # blame only the members that differ from the majority
+        usual, count = Counter(own[-1] for own in digests.values()).most_common(1)[0]
+        majority = {
+            node: own for node, own in digests.items() if own[-1] == usual and 2 * count > len(members)
+        }
+        arrivals = find_arrivals(majority)
+    began_ns = min(own[0].op.end_ns for own in members.values())
+    for node, own in members.items():
+        at = arrivals.get(node)
+        seconds = None if at is None else round((own[at].op.end_ns - own[0].op.end_ns) / 1e9, 3)
+        yield node, Catchup(round(began_ns / 1e9, 3), seconds, own[0].said.position, own[-1].said.position)
+
+
+def _find_differences(
+    members: Mapping[str, Sequence[_Answer]], limit_ns: float, when: str
+) -> Iterator[Anomaly]:
     """Finds the members whose answer has differed from that of another member for the whole limit."""
     answered = {node: own for node, own in members.items() if own and own[-1].said.digest}
     since = {node: _find_last_change(own) for node, own in answered.items()}
@@ -129,7 +221,7 @@ def _find_differences(members: Mapping[str, Sequence[_Answer]], limit_ns: float)
             kind = "diverged" if theirs.position == last.said.position else "other-position"
             message = (
                 f"Members differ: {node} reported {last.said}, but {', '.join(others)} reported {theirs}. "
-                f"The answer of {node} did not change for {seconds:.0f} s after the recovery"
+                f"The answer of {node} did not change for {seconds:.0f} s after {when}"
             )
             steps = [
                 (each.op, f"{each.op.node} reported {each.said}") for each in (since[node], last, *proof)

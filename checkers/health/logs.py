@@ -1,6 +1,7 @@
 """Checks that no node raised an alarm: a panic, a failed assertion, a dead thread, or the report of a sanitizer.
 
-After the run, the runner scans the logs and records its findings in the history (harness/core/logs/alarms.py).
+After the run, and with `--fail-fast` after each round, the runner scans the logs and records its findings in the history
+(harness/core/logs/alarms.py).
 """
 
 import re

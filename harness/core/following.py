@@ -92,7 +92,8 @@ def describe_judging(test: Test) -> str:
             for each in checkers
             if each.subject == "replicas"
         ]
-        return " ".join([*said, "Crashes, logs, faults and outages are judged at the end."])
+        last = "Faults and outages" if test.fail_fast else "Crashes, logs, faults and outages"
+        return " ".join([*said, f"{last} are judged at the end."])
     if test.schedule is None and _count_operations(test) > OPERATIONS_MIN:
         return (
             f"This run is judged only at its end, and needs about {_estimate_bytes(test) / 1e9:.1f} GB of memory for that, "

@@ -29,6 +29,13 @@ class Participant:
         """Returns the faults of a round, which it may hold back."""
         return faults
 
+    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+        """The nodes are back after a round that is not the last. Returns why the run cannot go on, or "".
+
+        Clients rest meanwhile, unless the cluster `is_loaded`.
+        """
+        return ""
+
     async def wind_down(self) -> None:
         """The last fault has ended, and the nodes begin to recover."""
 
@@ -60,6 +67,12 @@ class Participants(Participant):
         for each in self._all:
             faults = each.delay_faults(faults)
         return faults
+
+    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+        for each in self._all:
+            if problem := await each.examine_round(number, is_loaded=is_loaded):
+                return problem
+        return ""
 
     async def wind_down(self) -> None:
         for each in self._all:

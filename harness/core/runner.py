@@ -32,7 +32,7 @@ async def run_rounds(session: Session) -> None:
         async with participants.running():
             await load.start(participants.delay_faults)
             while await load.run_round():
-                await examiner.settle()
+                await examiner.settle(participants)
             await load.finish()
 
         if (

@@ -266,12 +266,16 @@ class RunningWorld(Protocol):
         """Each node's log so far. The logs are complete after `stop`."""
         ...
 
+    async def copy_logs(self) -> None:
+        """Lets `output` return what the running nodes have logged so far."""
+        ...
+
     def output(self, node: str) -> Output:
-        """Returns a node's log with the times of its lines. Call this after `stop`."""
+        """Returns a node's log with the times of its lines. Call this after `stop` or `copy_logs`."""
         ...
 
     def summary(self) -> Summary:
-        """Returns what else the world knows about the run. Call this after `stop`."""
+        """Returns what else the world knows about the run. It is complete after `stop`."""
         ...
 
 

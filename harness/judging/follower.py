@@ -81,6 +81,10 @@ class Follower:
         """Waits, and sets `latest`."""
         self.latest = self._ask("recall_latest")
 
+    def judge_nodes(self) -> None:
+        """Waits, and sets `anomaly` if the recorded exits or alarms make the run invalid."""
+        self._ask("judge_nodes")
+
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
         """Waits, and returns the verdict on the whole file."""
         return self._ask("conclude", failure)

@@ -160,6 +160,11 @@ class WindowJudge:
         events = self._fetch_latest() if "lost_writes" in self._checkers else []
         return Excerpt(self._header, [*self._phases, *events])
 
+    def judge_nodes(self) -> None:
+        """Judges the exits and the alarms that have been recorded so far."""
+        for verdict in registry.check_all(self._outline.excerpt(), ["logs", "crashes"]):
+            self._announce(verdict)
+
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
         """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
         while self.advance():

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.health.digests import Catchup
 from sunder.checkers.verdict import Verdict
 from sunder.harness.results.wording import count
 
@@ -19,7 +20,8 @@ Tally = Mapping[str, int]
 BOUNDS_SECONDS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 60, 86_400)
 """Each round counts for the first of these times within which its replicas agreed."""
 
-NEVER_AGREED = "rounds without agreement"
+ROUNDS, MEMBERS = "rounds", "members"
+"""What is counted by its time: rounds until all replicas agreed, and members until they had caught up in a comparison."""
 
 _SOURCES = {
     "acknowledged writes": ("lost_writes", "acknowledged"),
@@ -28,8 +30,16 @@ _SOURCES = {
 }
 
 
-def name_bucket(seconds: float) -> str:
-    return f"rounds within {seconds:g} s"
+def name_bucket(counted: str, seconds: float | None) -> str:
+    """Returns the name under which a tally counts a round or a member with this time. None stands for never.
+
+    >>> name_bucket(ROUNDS, 0.3), name_bucket(MEMBERS, None)
+    ('rounds within 0.5 s', 'members without agreement')
+    """
+    if seconds is None:
+        return f"{counted} without agreement"
+    at = min(bisect_left(BOUNDS_SECONDS, seconds), len(BOUNDS_SECONDS) - 1)
+    return f"{counted} within {BOUNDS_SECONDS[at]:g} s"
 
 
 def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
@@ -50,6 +60,17 @@ def read_agreement(verdicts: Iterable[Verdict]) -> Agreement | None:
     return found if found.curve and all(0 <= number < 1e15 for number in numbers) else None
 
 
+def read_progress(verdicts: Iterable[Verdict]) -> dict[str, list[Catchup]]:
+    """Returns how each member caught up after each round. Empty if the members' digests were not compared."""
+    evidence = next((v.evidence.get("progress") for v in verdicts if v.checker == "digests"), None)
+    try:
+        found = msgspec.convert(evidence, dict[str, list[Catchup]])
+    except msgspec.ValidationError:  # somebody else may have written the results
+        return {}
+    numbers = (x or 0 for own in found.values() for each in own for x in msgspec.structs.astuple(each))
+    return found if all(found.values()) and all(abs(number) < 1e30 for number in numbers) else {}
+
+
 def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
     """Returns the numbers of one run. Leaves out those that no checker has counted."""
     by_name = {each.checker: each for each in verdicts}
@@ -60,9 +81,9 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
     if "keys with siblings" in tally:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
     time = read_agreement(by_name.values())
-    for each in time.rounds if time else ():
-        at = min(bisect_left(BOUNDS_SECONDS, each.upper or 0), len(BOUNDS_SECONDS) - 1)
-        tally[NEVER_AGREED if each.upper is None else name_bucket(BOUNDS_SECONDS[at])] += 1
+    tally.update(name_bucket(ROUNDS, each.upper) for each in (time.rounds if time else ()))
+    catchups = (each for own in read_progress(by_name.values()).values() for each in own)
+    tally.update(name_bucket(MEMBERS, each.seconds) for each in catchups)
     return dict(tally)
 
 

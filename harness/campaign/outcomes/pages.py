@@ -220,7 +220,7 @@ def _outages(s: Summary) -> Markup | None:
 
 
 def _render_data(s: Summary) -> Markup | None:
-    """Returns a table of what the night did to the data of each system, and draws the convergence times of its rounds."""
+    """Returns a table of what the night did to the data of each system, and draws the times of its rounds and members."""
     longest: dict[str, list[Markup]] = {}
     for time in s.convergence:
         said = f"{'within' if time.agreed else 'not within'} {time.seconds:.3g} s"
@@ -234,15 +234,21 @@ def _render_data(s: Summary) -> Markup | None:
         }
         for system in sorted({*s.tallies, *longest})
     ]
-    charts = (part for system, own in s.tallies.items() for part in _draw_times(system, own))
+    charts: list[Markup] = []
+    for system, own in s.tallies.items():
+        charts += _draw_times(
+            own, tally.ROUNDS, "round", f"of {system}, by the time within which the replicas agreed"
+        )
+        about = f"of a member of {system} with the others, by the time within which it had caught up"
+        charts += _draw_times(own, tally.MEMBERS, "comparison", about)
     return el("section", el("h2", "The data"), table(rows, most=OUTAGES_SHOWN), *charts) if rows else None
 
 
-def _draw_times(system: str, counted: tally.Tally) -> Iterator[Markup]:
-    """Yields a histogram of the convergence times of all rounds, and its description."""
+def _draw_times(counted: tally.Tally, kind: str, noun: str, about: str) -> Iterator[Markup]:
+    """Yields a histogram of the times of all rounds or members, and its description."""
     *usual, last = tally.BOUNDS_SECONDS
-    names = {f"{seconds:g} s": tally.name_bucket(seconds) for seconds in usual}
-    names |= {"later": tally.name_bucket(last), "never": tally.NEVER_AGREED}
+    names = {f"{seconds:g} s": tally.name_bucket(kind, seconds) for seconds in usual}
+    names |= {"later": tally.name_bucket(kind, last), "never": tally.name_bucket(kind, None)}
     rounds = {label: counted.get(name, 0) for label, name in names.items()}
     if (most := max(rounds.values())) <= 0:
         return
@@ -268,7 +274,7 @@ def _draw_times(system: str, counted: tally.Tally) -> Iterator[Markup]:
             ),
             el("text", label, x=middle, y=CHART_HEIGHT - 2, text_anchor="middle"),
         ]
-    lead = f"The {count(sum(rounds.values()), 'round')} of {system}, by the time within which the replicas agreed."
+    lead = f"The {count(sum(rounds.values()), noun)} {about}."
     yield el("p", lead, class_="soft")
     yield picture(CHART_WIDTH, CHART_HEIGHT, lead, *shapes)
 

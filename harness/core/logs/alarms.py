@@ -536,7 +536,7 @@ def record_alarms(
     processes: Sequence[Processes],
     recorder: Recorder,
 ) -> None:
-    """Records the exits of the nodes' processes, and the alarms in their logs. Call this after the nodes have stopped."""
+    """Records the exits of the nodes' processes, and the alarms in their logs. Checkers read only the latest record."""
     world, database = cluster.world, cluster.database
     exits = [each for seen in processes for each in seen.exits]
     for seen in processes:

@@ -1,11 +1,15 @@
-"""Asks each member for a digest of its own copy of the data, before and after the run (checkers/health/digests.py)."""
+"""Asks each member for a digest of its own data: before the run, after each round, and at the end.
+
+checkers/health/digests.py judges the answers.
+"""
 
 import asyncio
+from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 
 import msgspec
 
-from sunder.checkers.health.digests import OBSERVATION, Digest, find_common_digest
+from sunder.checkers.health.digests import OBSERVATION, Digest, find_arrivals
 from sunder.harness.core.guarantees import compares_digests
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
@@ -13,69 +17,99 @@ from sunder.harness.core.session import Session
 DIGEST_PAUSE_NS = 250_000_000
 FIRST_DIGEST_ATTEMPTS = 8
 
+LOADED_SHARE_MAX = 0.05
+"""The share of a soak in which members are compared. A digest of much data is slow, and takes the node's time."""
+
+Answers = Mapping[str, list[Digest]]
+
 
 class Digests(Participant):
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._silent = set[str]()
+        """The members that have once given no digest for the whole recovery time. No later round waits for them."""
+        self._loaded_ns = 0
+        """The time that comparisons have taken while clients worked."""
+
     @classmethod
     def is_needed(cls, session: Session) -> bool:
         return compares_digests(session.database) and not session.test.ends_with_clients
 
     async def set_up(self) -> None:
-        await record_first_digest(self._session)
+        """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""
+        world, cluster = self._session.world, self._session.cluster
 
-    async def examine(self) -> None:
-        await compare_digests(self._session)
+        async def ask(node: str) -> Digest:
+            async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
+                return await connection.digest()
 
-
-async def record_first_digest(session: Session) -> None:
-    """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""
-    cluster = session.cluster
-
-    async def ask(node: str) -> Digest:
-        async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
-            return await connection.digest()
-
-    for attempts_left in reversed(range(FIRST_DIGEST_ATTEMPTS)):
-        answers = await asyncio.gather(*map(ask, session.world.nodes))
-        if not attempts_left or not all(each.error for each in answers):
-            for node, said in zip(session.world.nodes, answers, strict=True):
-                _record_digest(session, node, said, "before")
-            return
-        await session.world.sleep(DIGEST_PAUSE_NS)
-
-
-async def compare_digests(session: Session) -> None:
-    """Asks all running members for their digests until they agree, or until no answer has changed for the recovery time.
-
-    While answers still change, it waits up to three times as long.
-    """
-    world, cluster, limit_ns = session.world, session.cluster, session.test.recovery_ns
-    away = {node: f"it was not running ({why})" for node, why in (await world.absent()).items()}
-    away |= dict.fromkeys(sorted(cluster.unusable), "it had left the cluster")
-    for node, why in away.items():
-        _record_digest(session, node, Digest(away=why), "after")
-    answers: dict[str, list[Digest]] = {node: [] for node in world.nodes if node not in away}
-    began_ns = changed_ns = world.now_ns()
-    async with AsyncExitStack() as stack:
-        connections = [
-            await stack.enter_async_context(
-                aclosing(cluster.connection_to(lambda _, node=node: cluster.node(node)))
-            )
-            for node in answers
-        ]
-        while answers:
-            is_last = world.now_ns() > min(changed_ns + limit_ns, began_ns + 3 * limit_ns)
-            latest = await asyncio.gather(*(each.digest() for each in connections))
-            for (node, own), said in zip(answers.items(), latest, strict=True):
-                is_new = not own or (own[-1].digest, own[-1].position) != (said.digest, said.position)
-                if is_new or is_last:
-                    own.append(said)
-                    _record_digest(session, node, said, "after")
-                    changed_ns = world.now_ns()
-            if is_last or find_common_digest(answers):
+        for attempts_left in reversed(range(FIRST_DIGEST_ATTEMPTS)):
+            answers = await asyncio.gather(*map(ask, world.nodes))
+            if not attempts_left or not all(each.error for each in answers):
+                for node, said in zip(world.nodes, answers, strict=True):
+                    self._record(node, said, stage="before")
                 return
-            session.report_progress()
             await world.sleep(DIGEST_PAUSE_NS)
 
+    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+        world, began_ns = self._session.world, self._session.world.now_ns()
+        if self._loaded_ns > began_ns * LOADED_SHARE_MAX:
+            return ""
 
-def _record_digest(session: Session, node: str, said: Digest, stage: str) -> None:
-    session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), node=node, stage=stage)
+        def is_done(answers: Answers) -> bool:
+            awaited = {
+                node: own for node, own in answers.items() if own[-1].digest or node not in self._silent
+            }
+            # Under load, only positions can be compared.
+            is_blind = is_loaded and all(
+                own[-1].digest and own[-1].position is None for own in awaited.values()
+            )
+            return is_blind or len(find_arrivals(awaited, is_loaded=is_loaded)) == len(awaited)
+
+        answers = await self._compare(is_done, stage="loaded" if is_loaded else "round", round=number)
+        self._loaded_ns += (world.now_ns() - began_ns) * is_loaded
+        self._silent |= {node for node, own in answers.items() if not own[-1].digest}
+        return (
+            "" if is_done(answers) else "the members did not report the same digest within the recovery time"
+        )
+
+    async def examine(self) -> None:
+        await self._compare(lambda answers: bool(find_arrivals(answers)), stage="after")
+
+    async def _compare(self, is_done: Callable[[Answers], bool], **meta: object) -> Answers:
+        """Asks all running members until `is_done`, or until no answer has changed for the recovery time.
+
+        While answers still change, it waits up to three times as long. Returns the answers that it has recorded.
+        """
+        session = self._session
+        world, cluster, limit_ns = session.world, session.cluster, session.test.recovery_ns
+        away = {node: f"it was not running ({why})" for node, why in (await world.absent()).items()}
+        away |= dict.fromkeys(sorted(cluster.unusable), "it had left the cluster")
+        for node, why in away.items():
+            self._record(node, Digest(away=why), **meta)
+        answers: dict[str, list[Digest]] = {node: [] for node in world.nodes if node not in away}
+        began_ns = changed_ns = world.now_ns()
+        async with AsyncExitStack() as stack:
+            connections = [
+                await stack.enter_async_context(
+                    aclosing(cluster.connection_to(lambda _, node=node: cluster.node(node)))
+                )
+                for node in answers
+            ]
+            while answers:
+                is_last = world.now_ns() > min(changed_ns + limit_ns, began_ns + 3 * limit_ns)
+                latest = await asyncio.gather(*(each.digest() for each in connections))
+                for (node, own), said in zip(answers.items(), latest, strict=True):
+                    is_new = not own or (own[-1].digest, own[-1].position) != (said.digest, said.position)
+                    if is_new or is_last:
+                        own.append(said)
+                        self._record(node, said, **meta)
+                        changed_ns = world.now_ns()
+                if is_last or is_done(answers) or session.stopping.is_set():
+                    break
+                session.report_progress()
+                await world.sleep(DIGEST_PAUSE_NS)
+        return answers
+
+    def _record(self, node: str, said: Digest, **meta: object) -> None:
+        self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), None, node, **meta)

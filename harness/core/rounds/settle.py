@@ -6,6 +6,8 @@ waits for service, compares all members, and reads the keys of this round and so
 
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.keys import can_retire
+from sunder.harness.core.logs.watch import AlarmWatch
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Tolerance
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.load import Load
@@ -35,15 +37,16 @@ class Examiner:
         self._session, self._load = session, load
         self._patience_ns = PATIENCE_NS
         self._stopwatch: Stopwatch | None = None
+        self._alarms = AlarmWatch(session)
 
-    async def settle(self) -> None:
+    async def settle(self, participant: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
         session, load = self._session, self._load
-        evidence = await load.beside(session.nemesis.settle(self._examine))
+        evidence = await load.beside(session.nemesis.settle(lambda: self._examine(participant)))
         session.keys.end_round()
         if problem := evidence.after.get("problem"):
             load.end_early(f"after round {load.rounds}, {problem}")
-        elif session.test.fail_fast and await self._has_crashed():
+        elif session.test.fail_fast and session.follower and await self._alarms.find_anomaly():
             session.stopping.set()
 
     def start_stopwatch(self) -> Stopwatch:
@@ -54,7 +57,7 @@ class Examiner:
         self._stopwatch = Stopwatch(self._session, load.rounds, load.stopped_ns)
         return self._stopwatch
 
-    async def _examine(self) -> Evidence:
+    async def _examine(self, participant: Participant) -> Evidence:
         session, world = self._session, self._session.world
         began_ns = world.now_ns()
         await start_exited_nodes(session)
@@ -72,6 +75,10 @@ class Examiner:
         try:
             problem = await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
+            if self._load.has_more_rounds and not problem:
+                problem = await participant.examine_round(
+                    self._load.rounds, is_loaded=self._load.is_continuous
+                )
             for task in tasks:
                 await task
         finally:
@@ -133,12 +140,6 @@ class Examiner:
         if comparison.difference:
             self._patience_ns = SHORT_PATIENCE_NS
         return ""
-
-    async def _has_crashed(self) -> bool:
-        """Whether a node has exited, and neither sunder nor a declaration of the user can explain that."""
-        session = self._session
-        exits = (await session.world.processes(recovered=False)).exits
-        return not Tolerance.of(session.database).expected_exits and any(not each.cause for each in exits)
 
 
 async def start_exited_nodes(session: Session) -> None:

@@ -14,7 +14,15 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step
-from sunder.harness.results.report import agreement, api, client_operations, costs, sections, selection
+from sunder.harness.results.report import (
+    agreement,
+    api,
+    client_operations,
+    costs,
+    progress,
+    sections,
+    selection,
+)
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
@@ -80,7 +88,10 @@ def render(
             history.header.families,
             faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
-            agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
+            join(
+                agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
+                progress.chart(members) if (members := tally.read_progress(verdicts)) else None,
+            ),
             run.shown_faults,
         ),
         "API": api.describe_api(verdicts),

@@ -276,7 +276,7 @@ def faults(
     """Returns a table of the faults with their evidence, or only of the `shown` ones.
 
     `left_out` contains planned faults that were not injected.
-    `costs` is the table from `costs.cost_table`, and `convergence` is the chart from `agreement.chart`.
+    `costs` is the table from `costs.cost_table`, and `convergence` has the charts of the replicas and the members.
     """
     missing = None
     if left_out:

@@ -170,7 +170,7 @@ class ForeignContainers(Containers):
         ):  # `collect` reports a log that cannot be read
             await call_async(COPY_S, note)
 
-    async def collect(self, node: str) -> None:
+    async def copy_log(self, node: str) -> None:
         def read() -> bytes:
             with open_engine() as client:
                 return self._log_of(client.api, node)

@@ -73,17 +73,19 @@ class Hosts(Provider):
         await made.write_files()
         return made
 
+    async def copy_log(self, node: str) -> None:
+        try:
+            if node in self._made and self._shells[node].is_leased:
+                self.log(node).write_text(await self._made[node].read_log())
+            else:
+                self.unread[node] = "the connection to its host was lost"
+        except (NodeProblem, OSError) as trouble:
+            self.unread[node] = str(trouble)
+
     async def collect(self, node: str) -> None:
-        if node not in self._shells:
-            return
-        with closing(self._shells[node]) as shell:
-            try:
-                if node in self._made and shell.is_leased:
-                    self.log(node).write_text(await self._made[node].read_log())
-                else:
-                    self.unread[node] = "the connection to its host was lost"
-            except (NodeProblem, OSError) as trouble:
-                self.unread[node] = str(trouble)
+        if node in self._shells:
+            with closing(self._shells[node]):
+                await self.copy_log(node)
 
     def release(self) -> None:
         """Undoes all faults on the hosts and frees them. Keeps the installed Python packages for later runs."""

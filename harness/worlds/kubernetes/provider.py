@@ -121,7 +121,7 @@ class Pods(Provider):
                 f"UDP port {TRAIN_PORT} between the pods in your network policies, and turn off NAT between them."
             )
 
-    async def collect(self, node: str) -> None:
+    async def copy_log(self, node: str) -> None:
         if node == OPERATOR:
             try:
                 log = await limits.in_thread(TRY_S, self._operator_log)

@@ -71,8 +71,12 @@ class Provider:
     async def check(self, nodes: Mapping[str, RunningNode]) -> None:
         """Called when all nodes serve clients. Raises NodeProblem if faults would not have the intended effect."""
 
+    async def copy_log(self, node: str) -> None:
+        """Copies the node's log so far to this machine, if necessary. May be called after each round. Never raises."""
+
     async def collect(self, node: str) -> None:
-        """Copies the node's log to this machine if necessary, and closes the node's shell. Never raises."""
+        """Copies the node's log for the last time, and may close the node's shell. Never raises."""
+        await self.copy_log(node)
 
     def log(self, node: str) -> Path:
         """Returns the path of the node's log on this machine."""

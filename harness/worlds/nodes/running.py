@@ -329,6 +329,11 @@ class NodesWorld:
                 )
         return logs
 
+    async def copy_logs(self) -> None:
+        unread = dict(self.provider.unread)
+        await asyncio.gather(*map(self.provider.copy_log, self._all))
+        self.provider.unread = unread  # only the last copy must be complete
+
     def output(self, node: str) -> Output:
         path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
         log = path.read_bytes() if path.exists() else b""

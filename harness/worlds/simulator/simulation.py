@@ -307,6 +307,9 @@ class SimWorld:
         lines = self.machines[node].log_lines
         return "".join(f"{(at_ns - self.started_ns) / 1e9:+.6f} {text}\n" for at_ns, text in lines)
 
+    async def copy_logs(self) -> None:
+        """Does nothing, because the logs are in memory."""
+
     def output(self, node: str) -> Output:
         times: list[Written] = []
         line = 0

@@ -16,6 +16,7 @@ DEFECTS = (
     "fixed-rows",
     "refuses-reads-after-restart",
     "applies-one-write-late",
+    "panics-after-restart",
 )
 
 
@@ -38,6 +39,8 @@ class Server:
         self.runtime.net.on_message(self.receive)
         disk.append("starts", b".")
         self.starts = disk.size("starts")
+        if self.defect == "panics-after-restart" and self.starts == 2:
+            self.runtime.log("panic: the index is out of range")
         if not self.leads:
             self.runtime.spawn(self.pull(), name="pull")
         elif "log" in disk.names():
@@ -109,6 +112,8 @@ class Server:
         f, key, _ = asked = json.loads(request.partition(b"\r\n\r\n")[2] or '["get", "", null]')
         if self.defect == "stuck-for-a-minute" and self.starts == 2 and key and self.age_ns < 60 * SECOND:
             answer = "refused", None
+        elif f == "digest":
+            answer = "ok", [len(self.log), str(sorted(self.data.items()))]
         elif self.leads:
             answer = self.execute(*asked)
         else:

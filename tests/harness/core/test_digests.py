@@ -12,7 +12,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.registry import run_checker
 from sunder.harness.core import guarantees
-from sunder.harness.core.participants.digests import compare_digests, record_first_digest
+from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.history.op import Op
@@ -49,12 +49,12 @@ def compare(answers: Answers, *, first: Any = (0, "empty"), left: tuple[str, ...
     session.cluster.unusable.update(left)
 
     async def run() -> None:
-        await record_first_digest(session)
+        await Digests(session).set_up()
         session.recorder.complete(
             session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
         )
         session.recorder.begin("final")
-        await compare_digests(session)
+        await Digests(session).examine()
 
     world.run(run())
     history = read_journal(session.journal.bytes())

@@ -16,8 +16,9 @@ from log_store import Client, EventualLogStore, LogStore
 import sunder
 from sunder.checkers.health.agreement import Bounds
 from sunder.harness.config.configuration import read_saved_settings
+from sunder.harness.core import following
 from sunder.harness.results.report import agreement
-from sunder.harness.results.tally import read_agreement
+from sunder.harness.results.tally import make_tally, read_agreement, read_progress
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
 from sunder.workloads import CAS_REGISTER, REGISTER
@@ -288,6 +289,92 @@ def test_a_key_that_the_client_names_keeps_its_name() -> None:
     assert {op.key for op in run(database, time_seconds=2).history.client if isinstance(op.process, int)} == {
         "urgent"
     }
+
+
+# Members and alarms
+
+
+class DigestClient(Client):
+    async def digest(self) -> Any:
+        return await self.ask("digest", "", None)
+
+
+class Digested(LogStore):
+    """Only digests show the copies, because n1 answers all reads."""
+
+    client = DigestClient
+
+
+RESTART = "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 2.1s, fault: settle}, {at: 4s, fault: pause, nodes: n2, for: 1s}]"
+
+
+def test_a_member_that_lags_after_a_round_is_measured_and_drawn(tmp_path: Path) -> None:
+    test = sunder.Test(
+        database=Digested(catch_up_ms=3000),
+        world=sunder.Simulator(nodes=3),
+        workload=REGISTER,
+        script=sunder.FaultScript(RESTART),
+        time_seconds=6,
+        rate=50,
+        seed=1,
+    )
+    result = sunder.run(test, runs=tmp_path)
+    assert result.verdict == "valid", result
+    progress = read_progress(result.checks)
+    assert [each.seconds for each in progress["n1"]] == [0, 0]
+    assert [each.seconds for each in progress["n3"]] == [pytest.approx(3, abs=0.5), 0]
+    assert make_tally(result.checks)["members within 5 s"] == 1
+    assert result.folder is not None
+    assert "at worst, n3 caught up within 3" in (result.folder / "report.html").read_text()
+
+
+def test_a_member_that_is_stuck_for_a_while_is_named_although_it_recovers() -> None:
+    result = run(Digested(catch_up_ms=15_000), RESTART, time_seconds=6, recovery_time_seconds=10)
+    [found] = result.anomalies
+    assert (found.kind, found.key) == ("other-position", "n3")
+    assert found.message.endswith("after round 1")
+    [digests] = (each for each in result.checks if each.checker == "digests")
+    assert len({*digests.evidence["digests"].values()}) == 1, "the members agree at the end"
+
+
+def test_a_member_without_a_digest_delays_only_one_round() -> None:
+    class OnlyCopies(DigestClient):
+        async def open(self, node: sunder.Node) -> None:
+            self.node = node.name
+
+        async def digest(self) -> Any:
+            return None if self.node == "n1" else await super().digest()
+
+    database = type("Partial", (LogStore,), {"client": OnlyCopies})()
+    result = run(database, [PAUSE], time_seconds=6, nemesis_interval_seconds=1, recovery_time_seconds=10)
+    first, *later = (op.end_ns - op.invoke.time for op in list_settles(result))
+    assert (result.verdict, len(later) > 1, first > 10e9 > max(later)) == ("unknown", True, True)
+
+
+def test_in_a_soak_members_only_have_to_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(following, "OPERATIONS_MIN", 0)
+    result = run(Digested(catch_up_ms=2000), RESTART, time_seconds=6)
+    assert result.verdict == "valid", result
+    assert read_progress(result.checks)["n3"][0].seconds == pytest.approx(2, abs=0.6)
+    assert (
+        run(Digested(catch_up_ms=40_000), RESTART, time_seconds=6, recovery_time_seconds=5).verdict
+        == "invalid"
+    )
+
+
+def test_fail_fast_stops_after_the_round_with_an_alarm() -> None:
+    result = run(LogStore(defect="panics-after-restart"), RESTART, time_seconds=6, fail_fast=True)
+    assert [each.kind for each in result.anomalies] == ["crash"]
+    assert "pause" not in {op.f for op in result.history.nemesis}
+
+
+def test_fail_fast_goes_on_after_an_alarm_that_is_expected() -> None:
+    class Expecting(LogStore):
+        tolerance = sunder.Tolerance(expected_exits=(sunder.ExpectedExit("kill", "out of range"),))
+
+    result = run(Expecting(defect="panics-after-restart"), RESTART, time_seconds=6, fail_fast=True)
+    assert result.verdict == "valid", result
+    assert "pause" in {op.f for op in result.history.nemesis}
 
 
 # Options that rounds have replaced

@@ -1,0 +1,77 @@
+"""Draws each member's progress over a run, as the checker `digests` saw it after each round."""
+
+from collections.abc import Mapping, Sequence
+
+from sunder.checkers.health.digests import Catchup
+from sunder.harness.results.report.agreement import LEFT, RIGHT, WIDTH
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import heading, picture
+from sunder.harness.results.wording import duration
+
+TOP, LANE, GAP = 24, 36, 10
+"""Where the first member's lane begins, the height of a lane, and the space between two."""
+
+
+def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
+    """Draws a lane for each member, with a line for its position, and a bar for each time that it had to catch up."""
+    every = [each for own in progress.values() for each in own]
+    end = max(0.001, *(each.at_seconds + (each.seconds or 0) for each in every))
+    positions = [at for each in every for at in (each.first, each.last) if at is not None]
+    lowest, highest = min(positions, default=0), max(positions, default=0)
+
+    def x(seconds: float) -> float:
+        return round(LEFT + (RIGHT - LEFT) * seconds / end, 1)
+
+    def draw_lane(top: int, node: str, own: Sequence[Catchup]) -> Markup:
+        points = [
+            f"{x(seconds)} {top + LANE - LANE * (position - lowest) / max(1, highest - lowest):.1f}"
+            for each in own
+            for seconds, position in (
+                (each.at_seconds, each.first),
+                (each.at_seconds + (each.seconds or 0), each.last),
+            )
+            if position is not None
+        ]
+        return join(
+            el("text", node, x=LEFT - 6, y=top + LANE // 2 + 4, text_anchor="end"),
+            *(draw_bar(top, node, each) for each in own),
+            el("path", d=f"M{LEFT} {top + LANE}H{RIGHT}", class_="axis"),
+            el("path", d=f"M{'L'.join(points)}", class_="position") if points else None,
+        )
+
+    def draw_bar(top: int, node: str, each: Catchup) -> Markup:
+        width = max(1 if each.seconds == 0 else 3, round(x(each.seconds or 0) - LEFT, 1))
+        kind = "late" if each.seconds is None else "behind" if each.seconds else "upper"
+        shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{LANE}h-{width}Z", class_=kind)
+        return el("g", el("title", f"At {_text(each.at_seconds)}, {node} {_describe(each)}"), shape)
+
+    node, slowest = max(
+        ((node, each) for node, own in progress.items() for each in own),
+        key=lambda pair: (pair[1].seconds is None, pair[1].seconds or 0),
+    )
+    said = "no member was seen behind" if slowest.seconds == 0 else f"at worst, {node} {_describe(slowest)}"
+    line = f"; the line is its position, from {lowest:,} to {highest:,}" if positions else ""
+    bottom = TOP + (LANE + GAP) * len(progress)
+    return join(
+        heading("Progress of the members", said),
+        picture(
+            WIDTH,
+            bottom + 14,
+            "The progress of each member",
+            el("text", f"a mark for each comparison, as wide as the member was behind{line}", x=LEFT, y=12),
+            *(draw_lane(TOP + (LANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
+            el("text", "0", x=LEFT, y=bottom + 8),
+            el("text", _text(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
+            kind="agreement",
+        ),
+    )
+
+
+def _describe(each: Catchup) -> str:
+    if each.seconds is None:
+        return "did not catch up"
+    return f"caught up within {_text(each.seconds)}" if each.seconds else "was up to date"
+
+
+def _text(seconds: float) -> str:
+    return duration(round(seconds * 1e9))
