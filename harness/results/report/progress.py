@@ -24,7 +24,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
 
     def draw_lane(top: int, node: str, own: Sequence[Catchup]) -> Markup:
         points = [
-            f"{x(seconds)} {top + LANE - LANE * (position - lowest) / max(1, highest - lowest):.1f}"
+            (x(seconds), round(top + LANE - LANE * (position - lowest) / max(1, highest - lowest), 1))
             for each in own
             for seconds, position in (
                 (each.at_seconds, each.first),
@@ -32,11 +32,12 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
             )
             if position is not None
         ]
+        steps = "".join(f"H{right}V{height}" for right, height in points)
         return join(
             el("text", node, x=LEFT - 6, y=top + LANE // 2 + 4, text_anchor="end"),
             *(draw_bar(top, node, each) for each in own),
             el("path", d=f"M{LEFT} {top + LANE}H{RIGHT}", class_="axis"),
-            el("path", d=f"M{'L'.join(points)}", class_="position") if points else None,
+            el("path", d=f"M{points[0][0]} {points[0][1]}{steps}", class_="position") if points else None,
         )
 
     def draw_bar(top: int, node: str, each: Catchup) -> Markup:
@@ -50,7 +51,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         key=lambda pair: (pair[1].seconds is None, pair[1].seconds or 0),
     )
     said = "no member was seen behind" if slowest.seconds == 0 else f"at worst, {node} {_describe(slowest)}"
-    line = f"; the line is its position, from {lowest:,} to {highest:,}" if positions else ""
+    line = f"; line: its last known position ({lowest:,} to {highest:,})" if positions else ""
     bottom = TOP + (LANE + GAP) * len(progress)
     return join(
         heading("Progress of the members", said),
@@ -58,7 +59,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
             WIDTH,
             bottom + 14,
             "The progress of each member",
-            el("text", f"a mark for each comparison, as wide as the member was behind{line}", x=LEFT, y=12),
+            el("text", f"dark while the member was behind{line}", x=LEFT, y=12),
             *(draw_lane(TOP + (LANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
             el("text", "0", x=LEFT, y=bottom + 8),
             el("text", _text(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
