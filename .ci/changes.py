@@ -28,11 +28,11 @@ SLOW_TESTS = {
     "harness/worlds": Selection("more-containers"),
     "harness/worlds/client_programs": Selection("more-containers", "client_programs"),
     "harness/worlds/hosts": Selection("ssh"),
-    "harness/worlds/kubernetes": Selection("kubernetes"),
+    "harness/plugins/kubernetes": Selection("kubernetes"),
     "harness/worlds/vm": Selection("emulated"),
     "harness/databases": Selection("databases"),
     **{f"harness/databases/{name}": Selection("databases", name) for name in SHIPPED},
-    "harness/databases/antithesis": Selection("more-containers", "test_templates"),
+    "harness/plugins/antithesis": Selection("more-containers", "test_templates"),
     "harness/databases/apis": Selection("databases", "test_api_clients"),
     **dict.fromkeys(
         ("harness/worlds/simulator", "harness/databases/dynamo", "store"),

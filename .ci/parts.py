@@ -112,7 +112,7 @@ NIGHT = (
         "cloudnative-pg",
         "a published bug of a Kubernetes operator",
         Suite(
-            "nightly docker", path="tests/harness/worlds/kubernetes/test_cloudnative_pg.py", options="-n 0"
+            "nightly docker", path="tests/harness/plugins/kubernetes/test_cloudnative_pg.py", options="-n 0"
         ),
         "kubernetes",
         minutes_max=60,
@@ -122,7 +122,7 @@ NIGHT = (
         "pods in a real cluster",
         Suite(
             "nightly docker",
-            path="tests/harness/worlds/kubernetes",
+            path="tests/harness/plugins/kubernetes",
             options="-n 0",
             prefix='.ci/kubernetes "$CI_CACHE/kubernetes" with',
         ),

@@ -5,5 +5,6 @@
 - `health/` judges the nodes and the run itself.
 - `witness/` explains the anomalies that the other folders find.
 
-The files beside these folders are shared. `verdict.py` defines a checker, and `registry.py` lists all of them.
+The files beside these folders are shared. `verdict.py` defines a checker, `registry.py` lists all of them,
+and `running.py` runs them.
 """

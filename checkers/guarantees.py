@@ -199,17 +199,6 @@ class DigestsGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How long the digest of a member may stand still while it differs from that of another member."""
 
 
-class ApiGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The operations of the workload `api`."""
-
-    methods: tuple[str, ...] = ()
-    reads: tuple[str, ...] = ()
-    sequential: tuple[str, ...] = ()
-    """Those that are never part of a burst."""
-    one_node: bool = False
-    """Whether all calls of a case go through one node, because the nodes together are not linearizable."""
-
-
 class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seconds_max: Annotated[float, msgspec.Meta(gt=0)]
     """The maximum time without service after a fault."""

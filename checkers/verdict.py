@@ -235,9 +235,9 @@ class Checker:
         return ()
 
     @classmethod
-    def describe(cls, verdict: Verdict) -> str:
-        """Returns a section for the report, or "". Plain text is escaped."""
-        return ""
+    def describe(cls, verdict: Verdict) -> Mapping[str, str]:
+        """Returns its own sections of the report, by title. Plain text is escaped."""
+        return {}
 
 
 def is_guaranteed(history: History, checker: str) -> bool:

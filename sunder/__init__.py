@@ -39,13 +39,6 @@ if TYPE_CHECKING:
     from sunder.harness.common.errors import UsageError as UsageError
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
-    from sunder.harness.core.api.arguments import KEY as KEY
-    from sunder.harness.core.api.arguments import NAMESPACE as NAMESPACE
-    from sunder.harness.core.api.arguments import VALUE as VALUE
-    from sunder.harness.core.api.arguments import earlier as earlier
-    from sunder.harness.core.api.arguments import keys as keys
-    from sunder.harness.core.api.botocore import botocore_operations as botocore_operations
-    from sunder.harness.core.api.operations import operation as operation
     from sunder.harness.core.client import Client as Client
     from sunder.harness.core.client import Node as Node
     from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
@@ -56,6 +49,7 @@ if TYPE_CHECKING:
     from sunder.harness.core.guarantees import Checks as Checks
     from sunder.harness.core.inspector import Inspector as Inspector
     from sunder.harness.core.maintenance import maintenance as maintenance
+    from sunder.harness.core.participant import Participant as Participant
     from sunder.harness.core.parts import Backups as Backups
     from sunder.harness.core.parts import Deployment as Deployment
     from sunder.harness.core.parts import Diagnostics as Diagnostics
@@ -70,14 +64,16 @@ if TYPE_CHECKING:
     from sunder.harness.core.test import Test as Test
     from sunder.harness.core.world import World as World
     from sunder.harness.judging.result import Result as Result
+    from sunder.harness.plugins.api.botocore import botocore_operations as botocore_operations
+    from sunder.harness.plugins.kubernetes.world import Kubernetes as Kubernetes
     from sunder.harness.worlds.client_programs.client import ClientProgram as ClientProgram
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh
-    from sunder.harness.worlds.kubernetes.world import Kubernetes as Kubernetes
     from sunder.harness.worlds.nodes.world import RealWorld as RealWorld
     from sunder.harness.worlds.simulator.world import Simulated as Simulated
     from sunder.harness.worlds.simulator.world import Simulator as Simulator
     from sunder.harness.worlds.vm.world import Emulator as Emulator
+    from sunder.history.formats.events import Format as Format
     from sunder.history.generator import Generator as Generator
     from sunder.history.history import History as History
     from sunder.history.op import Op as Op
@@ -87,6 +83,12 @@ if TYPE_CHECKING:
     from sunder.workloads.connection import Indefinite as Indefinite
     from sunder.workloads.connection import Position as Position
     from sunder.workloads.connection import Siblings as Siblings
+    from sunder.workloads.marks import KEY as KEY
+    from sunder.workloads.marks import NAMESPACE as NAMESPACE
+    from sunder.workloads.marks import VALUE as VALUE
+    from sunder.workloads.marks import earlier as earlier
+    from sunder.workloads.marks import keys as keys
+    from sunder.workloads.marks import operation as operation
     from sunder.workloads.workload import Workload as Workload
 
 # In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
@@ -109,9 +111,6 @@ PUBLIC = {
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
-    "harness.core.api.arguments": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys"),
-    "harness.core.api.botocore": ("botocore_operations",),
-    "harness.core.api.operations": ("operation",),
     "harness.core.client": ("Client", "Node"),
     "harness.core.cluster.administrator": ("Maintenance",),
     "harness.core.cluster.cluster": ("Cluster",),
@@ -132,6 +131,7 @@ PUBLIC = {
         "Timing",
         "Tolerance",
     ),
+    "harness.core.participant": ("Participant",),
     "harness.core.properties": ("always", "sometimes"),
     "harness.core.test": ("Test",),
     "harness.core.world": ("World",),
@@ -139,17 +139,18 @@ PUBLIC = {
     "harness.worlds.client_programs.client": ("ClientProgram",),
     "harness.worlds.containers.world": ("Docker",),
     "harness.worlds.hosts.world": ("Ssh",),
-    "harness.worlds.kubernetes.world": ("Kubernetes",),
     "harness.worlds.nodes.world": ("RealWorld",),
     "harness.worlds.simulator.world": ("Simulated", "Simulator"),
     "harness.worlds.vm.world": ("Emulator",),
+    "history.formats.events": ("Format",),
     "history.generator": ("Generator",),
     "history.history": ("History",),
     "history.op": ("Op",),
     "workloads.connection": ("Compacted", "Definite", "Indefinite", "Position", "Siblings"),
+    "workloads.marks": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys", "operation"),
     "workloads.workload": ("Workload",),
 }
-"""The public names of each module."""
+"""The public names of each module. The shipped plugins add a few."""
 
 REMOVED = {
     "System": "sunder.Database",
@@ -229,4 +230,6 @@ def __getattr__(name: str) -> Any:
         return import_module(f"sunder.{name}")
     if name in REMOVED:
         raise AttributeError(f"sunder.{name} has been removed: write {REMOVED[name]}")
+    if name[0] != "_" and name in (of_plugins := import_module("sunder.registry").Registry("name")):
+        return of_plugins[name]
     raise AttributeError(f"module 'sunder' has no attribute {name!r}")

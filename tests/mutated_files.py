@@ -39,12 +39,12 @@ import many_nights  # noqa: E402  the paths above lead to it
 from saved_runs import schedule_text  # noqa: E402
 
 from sunder.harness.cli import main as main_module  # noqa: E402
-from sunder.harness.cli.commands.serve import listen  # noqa: E402
 from sunder.harness.cli.main import call  # noqa: E402
 from sunder.harness.judging import run_files  # noqa: E402
+from sunder.harness.plugins.serve.command import listen  # noqa: E402
+from sunder.harness.plugins.serve.site import Server, Site  # noqa: E402
 from sunder.harness.reproduce import capsule  # noqa: E402
 from sunder.harness.results import environment  # noqa: E402
-from sunder.harness.web.site import Server, Site  # noqa: E402
 from sunder.history import compiled  # noqa: E402
 
 SECONDS_MAX = 10.0

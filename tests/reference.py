@@ -36,7 +36,7 @@ def options(command: click.Command) -> str:
     """Returns a Markdown table of a command's options, without --help."""
     context = click.Context(command)
     rows: list[tuple[str, str]] = []
-    for parameter in command.params:
+    for parameter in command.get_params(click.Context(command)):
         if isinstance(parameter, click.Option) and "--help" not in parameter.opts:
             names = ", ".join(f"`{name}`" for name in (*parameter.opts, *parameter.secondary_opts))
             metavar = "" if parameter.is_flag else f" {parameter.make_metavar(context)}"

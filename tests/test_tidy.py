@@ -7,16 +7,19 @@ import re
 import tomllib
 from pathlib import Path
 
+import click
 import pytest
 
 import sunder
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.cli.commands.docs import list_pages
-from sunder.harness.cli.main import COMMANDS, commands
+from sunder.harness.cli.main import commands
+from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.nemeses.fault import FAMILIES
+from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[1]
@@ -73,7 +76,7 @@ def test_every_documented_option_exists() -> None:
     known |= {
         name
         for command in commands().values()
-        for parameter in command.params
+        for parameter in command.get_params(click.Context(command))
         for name in (*parameter.opts, *parameter.secondary_opts)
     }
     pages = [
@@ -103,13 +106,16 @@ def test_every_file_is_imported() -> None:
     files = [path for room in (*ROOMS, "tests") for path in (ROOT / room).rglob("*.py")]
     text = "\n".join(path.read_text() for path in [*files, ROOT / "pyproject.toml"])
     used = set(re.findall(r"sunder(?:\.\w+)+", text))
-    used |= {f"sunder.harness.cli.commands.{module}" for module, _ in COMMANDS.values()}  # loaded when called
-    used |= {f"sunder.harness.databases.{name}" for name in DATABASES}  # likewise
-    used |= {place.partition(":")[0] for place in CHECKERS.places.values()}  # likewise
-    used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
+    registries = (
+        COMMANDS,
+        DATABASES,
+        CHECKERS,
+        *map(Registry, ("workload", "world", "faults", "formats", "name")),
+    )
     used |= {
-        f"sunder.history.formats.tools.{path.stem}" for path in (ROOT / "history/formats/tools").glob("*.py")
-    }
+        place.partition(":")[0] for each in registries for place in each.places.values()
+    }  # loaded by name
+    used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
     for package, names in re.findall(r"from (sunder[\w.]*) import (\([^)]*\)|.*)", text):
         used |= {f"{package}.{name}" for name in re.findall(r"\w+", names)}
     orphans = [

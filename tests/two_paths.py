@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import msgspec
 
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Checker, Valid, Verdict
 from sunder.history import compiled
 from sunder.history.history import History

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from sunder.checkers import registry
+from sunder.checkers import running
 from sunder.harness.judging.windows import judge_windows
 from sunder.history.journal import Journal, read_journal
 from sunder.history.op import AUDITED, AUDITOR, Header, Op, Process
@@ -162,7 +162,7 @@ def compare(seed: int, folder: Path) -> tuple[str, str, str]:
     run.write()
     [checker] = run.guarantees
     [in_windows] = (each for each in judge_windows(path).decision.checks if each.checker == checker)
-    [at_once] = registry.check_all(read_journal(path), [checker], witnesses=False)
+    [at_once] = running.check_all(read_journal(path), [checker], witnesses=False)
     return checker, in_windows.valid, at_once.valid
 
 

@@ -1,6 +1,5 @@
 """Workloads: what clients ask of a system, and which checkers judge the answers."""
 
-from sunder.workloads.api import api as API
 from sunder.workloads.bank import bank as BANK
 from sunder.workloads.cart import cart as CART
 from sunder.workloads.cas_register import cas_register as CAS_REGISTER
@@ -14,10 +13,10 @@ from sunder.workloads.register import register as REGISTER
 from sunder.workloads.sessions import sessions as SESSIONS
 from sunder.workloads.set import set as SET
 from sunder.workloads.several import Workloads
-from sunder.workloads.template import template as TEMPLATE
 from sunder.workloads.transactions import APPEND, WR
 from sunder.workloads.unique_ids import unique_ids as UNIQUE_IDS
 from sunder.workloads.watch import watch as WATCH
+from sunder.workloads.workload import Workload
 from sunder.workloads.write_skew import write_skew as WRITE_SKEW
 
 BUILT_IN_WORKLOADS = (
@@ -38,9 +37,19 @@ BUILT_IN_WORKLOADS = (
     LOG,
     LOCK,
     WATCH,
-    API,
-    TEMPLATE,
 )
 
-WORKLOADS = Workloads((each.name, each) for each in BUILT_IN_WORKLOADS)
+WORKLOADS = Workloads("workload", {each.name: each for each in BUILT_IN_WORKLOADS})
 """All workloads by name, in the order in which `sunder run --list` shows them."""
+
+
+def find_workload(name: str) -> Workload:
+    """Returns a workload for its traits. If the name is unknown, returns one with the default traits."""
+    return WORKLOADS.get(name) or Workload()
+
+
+def __getattr__(name: str) -> Workload:
+    """Returns the workload of a plugin, such as `API`."""
+    if name.isupper() and name.lower() in WORKLOADS.places:
+        return WORKLOADS[name.lower()]
+    raise AttributeError(f"sunder has no workload {name!r}: `sunder run --list` shows all of them")

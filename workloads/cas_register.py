@@ -8,6 +8,7 @@ from sunder.workloads.workload import Options
 @workload(
     checkers=("linearizability", "availability", "logs"),
     values={"get": None, "put": int, "cas": tuple[int, int]},
+    empty_at_first=True,
     final_f="get",
     generation_operations_max=20_000,
     reads=frozenset({"get"}),

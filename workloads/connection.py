@@ -5,6 +5,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+METHODS = {"get": "read", "put": "write"}
+"""Maps operations of the workloads to methods of the client, if the names differ."""
+
 
 class Definite(Exception):
     """The request certainly had no effect.

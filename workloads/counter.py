@@ -10,6 +10,7 @@ AMOUNT_MAX = 5
 @workload(
     checkers=("counter", "availability", "logs"),
     values={"add": int, "read": None},
+    empty_at_first=True,
     final_f="read",
     generation_operations_max=20_000,
     reads=frozenset({"read"}),

@@ -15,6 +15,7 @@ READS_PER_WRITE = 3
 @workload(
     checkers=("transactions", "availability", "logs"),
     values={"txn": list[tuple[str, str, Any]]},
+    empty_at_first=True,
     final_f="txn",
     generation_operations_max=10_000,
     final_value=lambda key, options: [("r", key, None)],

@@ -14,9 +14,9 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.connection import Definite, Indefinite, Operations
+from sunder.workloads.connection import METHODS, Definite, Indefinite, Operations
 from sunder.workloads.invoker import Invoker
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Options, Workload
 
 Keys = Callable[[Options], list[str]]
 
@@ -83,7 +83,7 @@ class PassThroughInvoker:
         self._connection.close()
 
 
-class Declared(msgspec.Struct, frozen=True, kw_only=True):
+class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     """A workload that is defined by the values of these fields. The decorator `workload` creates such workloads."""
 
     name: str
@@ -100,18 +100,23 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the value of the final read of a key."""
     reads: frozenset[str] = frozenset()
     """Operations that change nothing. If they get no answer, they count as failed."""
+    needs: tuple[str, ...] | None = None
+    """The methods that a client needs, unless there is one for each operation."""
+    empty_at_first: bool = False
     generation_operations_max: int = 0
-    """If clients can move to new keys at any time, the most operations for ten keys (workloads/keys.py). Otherwise 0."""
     values_grow: bool = False
-    """Whether each operation on a key costs more than the one before, so that keys must retire even in a run of a minute."""
-    can_pause: bool = True
-    """Whether the clients can rest between two rounds. Otherwise, a run is one round."""
     invoker_type: Callable[[Any, Any, Options], Invoker]
     """The class of the invokers."""
 
     @property
     def operations(self) -> tuple[str, ...]:
         return tuple(self.values)
+
+    @property
+    def methods(self) -> tuple[str, ...]:
+        # sunder handles `drain` and `assign` itself.
+        usual = (METHODS.get(f, f) for f in self.values if f not in ("drain", "assign"))
+        return tuple(usual) if self.needs is None else self.needs
 
     def keys(self, options: Options) -> list[str]:
         return self.named(options)
@@ -143,6 +148,8 @@ class Fields(TypedDict, total=False):
     values: Mapping[str, Any]
     final_f: str
     named: Keys
+    needs: tuple[str, ...]
+    empty_at_first: bool
     values_grow: bool
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]

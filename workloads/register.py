@@ -23,6 +23,8 @@ from sunder.workloads.workload import Options
         "logs",
     ),
     values={"put": int, "delete": int, "get": None},
+    needs=("read", "write"),
+    empty_at_first=True,
     final_f="get",
     generation_operations_max=20_000,
 )

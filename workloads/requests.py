@@ -178,4 +178,5 @@ class ContextInvoker(StoreInvoker):
 class StoreWorkload(Declared, frozen=True, kw_only=True):
     """A workload whose clients read and write single keys of the store."""
 
+    needs: tuple[str, ...] | None = ()
     invoker_type: Callable[[Any, Any, Options], Invoker] = ContextInvoker

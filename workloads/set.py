@@ -40,6 +40,8 @@ class _Invoker(StoreInvoker):
         "logs",
     ),
     values={"add": int, "read": None},
+    needs=("read", "cas"),
+    empty_at_first=True,
     final_f="read",
     generation_operations_max=1_000,
     named=lambda options: [KEY],

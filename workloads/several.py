@@ -8,6 +8,7 @@ import msgspec
 from sunder.history.generator import Generator, any_of
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
+from sunder.registry import Registry
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Options, Workload
@@ -79,22 +80,12 @@ def overlap(several: Several, options: Options) -> str:
     return ""
 
 
-class Workloads(dict[str, Workload]):
-    """Workloads by name. Also finds presets, whose names are separated by commas."""
+class Workloads(Registry[Workload]):
+    """Workloads by name. Also finds combinations, whose names are separated by commas."""
 
-    def __missing__(self, name: str) -> Workload:
-        parts = name.split(",")
-        if len(parts) == 1:
-            raise KeyError(name)
-        return combine_workloads(name, tuple(self[part] for part in parts))
+    def __getitem__(self, key: str) -> Workload:
+        parts = tuple(map(super().__getitem__, key.split(",")))
+        return combine_workloads(key, parts) if parts[1:] else parts[0]
 
-    def __contains__(self, name: object) -> bool:
-        return super().__contains__(name) or (
-            isinstance(name, str) and "," in name and all(map(super().__contains__, name.split(",")))
-        )
-
-    def get(self, name: str, default: Any = None) -> Any:
-        try:
-            return self[name]
-        except KeyError:
-            return default
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and all(map(super().__contains__, key.split(",")))

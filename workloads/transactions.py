@@ -44,6 +44,7 @@ def _workload(name: str, write: str, description: str) -> PassThrough:
         checkers=("transactions", "availability", "logs"),
         values={"txn": list[tuple[str, str, Any]]},
         final_f="txn",
+        empty_at_first=True,
         generation_operations_max=10_000,
         final_value=lambda key, options: [("r", key, None)],
         asks=lambda options: _Asking(write, tuple((i, 0) for i in range(options.keys))),

@@ -48,6 +48,8 @@ class _Invoker(PassThroughInvoker):
 @workload(
     checkers=("watch", "availability", "logs"),
     values={"put": int, "delete": None, "watch": int},
+    needs=("write", "watch"),
+    empty_at_first=True,
     final_f="watch",
     final_value=lambda key, options: 0,
     reads=frozenset({"watch"}),

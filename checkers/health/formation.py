@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.api.api import list_shared_nodes
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Checker, Proof, Verdict, conclude, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
@@ -223,8 +223,8 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
                 counted.add(value)
             elif is_read:
                 linked |= {origin, str(op.node)}
-    if history.header.guarantees.get("api"):
-        linked.update(list_shared_nodes(history))
+    for name in [name for name, declared in history.header.guarantees.items() if declared]:
+        linked.update(find_checker(name).list_linked_nodes(history))
     enough = VALUES_MIN if linked else UNSHARED_MIN
     alone = [node for node in sorted(own.keys() - linked) if own[node] >= enough]
     return sorted(linked), alone

@@ -33,13 +33,8 @@ def make_plan(system: str, budget: str | None, **own: Any) -> config.Plan:
     database, budget = DATABASES[system], budget or BUDGET
     seconds = max(TIME_SECONDS_MIN, TIME_INTERVALS * Timing.of(database).nemesis_interval_seconds)
     usual: dict[str, Any] = {"system": system, "nemesis": ALL, "vary": ALL, "time": f"{seconds:g}s"}
-    usual |= (
-        {"world": "ssh"}
-        if own.get("hosts")
-        else {"world": "kubernetes"}
-        if own.get("kubernetes") or own.get("manifest")
-        else {}
-    )
+    if world := "ssh" if own.get("hosts") else configuration.find_implied_world(own):
+        usual["world"] = world
     content = {"defaults": usual, "budget": budget}
     workloads, problems = list[str](), list[UsageError]()
     plan: config.Plan | None = None

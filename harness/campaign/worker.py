@@ -114,7 +114,7 @@ def work(
     agreed = None if result.verdict is Valid.HARNESS_ERROR else read_agreement(result.checks)
     brief = Result(
         verdict=result.verdict,
-        message=f"{result.message} (with --reseed {configuration.BY_KEY['reseed'].text(settings.reseed)})"
+        message=f"{result.message} (with --reseed {configuration.list_options()['reseed'].text(settings.reseed)})"
         if settings.reseed
         else result.message,
         fingerprints=result.fingerprints,

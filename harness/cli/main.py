@@ -6,43 +6,20 @@ import sys
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
-from importlib import import_module
-from typing import NoReturn
+from copy import copy
+from typing import NoReturn, cast
 
 import click
 
+from sunder.harness.cli.options import load_named_plugins, with_plugins
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
+from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
 from sunder.harness.core import declaration
 from sunder.history import compiled
 from sunder.history.limits import short
 from sunder.history.op import BUILT_IN
-
-COMMANDS = {
-    "run": ("run", "Run one test and judge it."),
-    "check": ("check", "Judge saved histories, including those of other tools."),
-    "explain": ("explain", "Explain an anomaly, operation by operation."),
-    "replay": ("replay", "Repeat a saved run."),
-    "shrink": ("shrink", "Reduce a failing run to the events that cause the failure."),
-    "report": ("report", "Write the HTML report of a saved run or history."),
-    "capsule": ("export", "Pack a run into one file that you can send."),
-    "export": ("export", "Write a history in the format of another tool."),
-    "compare": ("compare", "Compare databases under the same faults."),
-    "diff": ("diff", "Compare the answers of a database with those of a reference."),
-    "campaign": ("campaign", "Run many configurations with many seeds."),
-    "bugs": ("bugs", "List the open bugs of a campaign, and assign or mute them."),
-    "serve": ("serve", "Browse runs and campaigns in a web browser."),
-    "new": ("new", "Create a workload, checker or system of your own."),
-    "try": ("smoke_test", "Check a database of your own and its client."),
-    "docs": ("docs", "Read the documentation."),
-    "doctor": ("doctor", "Show which faults work on this machine."),
-    "image": ("doctor", "Build the image that containers run."),
-    "role": ("role", "Print the rights that tests in Kubernetes need."),
-    "prune": ("prune", "Delete old runs that passed, and failures that are fixed."),
-    "reap": ("prune", "Clean up after runs that were killed."),
-}
-"""For each command, its module in `commands/` and its description in `sunder --help`."""
 
 EPILOG = """\b
 Exit codes: 0 valid, 1 invalid, 2 unknown, 130 interrupted,
@@ -54,24 +31,35 @@ class Commands(click.Group):
     """Imports a command's module only when that command is used, so that `sunder --help` is fast."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
+        load_plugins()
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in COMMANDS:
-            return None
-        module = import_module(f"sunder.harness.cli.commands.{COMMANDS[cmd_name][0]}")
-        # The function for `try` is called `try_`, because `try` is a keyword of Python.
-        return getattr(module, cmd_name, None) or getattr(module, f"{cmd_name}_")
+        command = COMMANDS.get(cmd_name)
+        if command is None or cmd_name in COMMANDS.places:
+            return command
+        command = copy(command)  # a plugin's command must accept the option that has loaded it
+        command.params = [*command.params]
+        return cast("click.Command", with_plugins(command))
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        def describe(name: str) -> str:
+            return (
+                COMMANDS.read_summary(name)
+                if name in COMMANDS.places
+                else COMMANDS[name].get_short_help_str(80)
+            )
+
         with formatter.section("Commands"):
-            formatter.write_dl([(name, message) for name, (_, message) in COMMANDS.items()])
+            formatter.write_dl([(name, describe(name)) for name in self.list_commands(ctx)])
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if not args[0].startswith("-") and args[0] not in COMMANDS:
-            raise refuse_unknown("command", args[0], COMMANDS)
+        if not args[0].startswith("-") and args[0] not in self.list_commands(ctx):
+            load_named_plugins(args)
+            if args[0] not in COMMANDS:
+                raise refuse_unknown("command", args[0], COMMANDS)
         return super().resolve_command(ctx, args)
 
 
@@ -89,13 +77,11 @@ def cli() -> None:
         sunder run --world docker             test real nodes in containers
         sunder new workload votes             create your own workload, with a test
     """
-    load_plugins()
 
 
 def commands() -> dict[str, click.Command]:
     """Imports and returns all commands, for the documentation."""
-    context = click.Context(cli)
-    return {name: command for name in COMMANDS if (command := cli.get_command(context, name))}
+    return {name: COMMANDS[name] for name in COMMANDS.places}
 
 
 def call(arguments: Sequence[str]) -> int:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from functools import partial, wraps
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +52,17 @@ def writing(file: Path) -> Generator[None]:
         raise UsageError(f"cannot write {file}: {problem.strerror}: choose another file") from None
 
 
-def _load_plugins(context: click.Context, parameter: click.Parameter, names: tuple[str, ...]) -> None:
+def load_named_plugins(arguments: Sequence[str]) -> None:
+    """Loads the plugins of a command line that cannot be read yet, because they may bring its command or an option."""
+    words = [
+        word
+        for each in arguments
+        for word in (each.split("=", 1) if each.startswith("--plugin=") else [each])
+    ]
+    _load_plugins(None, None, tuple(name for flag, name in pairwise(words) if flag == "--plugin"))
+
+
+def _load_plugins(context: object, parameter: object, names: tuple[str, ...]) -> None:
     if names:
         from sunder.harness.config import plugins
 
@@ -66,7 +77,7 @@ def _split(context: click.Context, parameter: click.Parameter, names: str | None
 plugin_option = partial(
     option,
     "--plugin plugin_names",
-    "load workloads, nemeses, checkers or systems from this Python file or module; may be repeated",
+    "load workloads, faults, checkers, databases, worlds or commands from this Python file or module; may be repeated",
     "FILE",
     type=str,
     multiple=True,

@@ -64,7 +64,7 @@ class Option(Help, frozen=True, kw_only=True):
     @property
     def help(self) -> str:
         """The help text of the option, including the default."""
-        if not self.description or self.default in (None, False, ()):
+        if not self.description or self.default in (None, False, (), ""):
             return self.description
         return f"{self.description}  [default: {self.text(self.default)}]"
 
@@ -131,8 +131,15 @@ def struct_of(struct: type[_Struct], chosen: Mapping[str, Any]) -> _Struct:
     return struct(**{o.field: chosen[o.key] for o in options_of(struct) if o.key in chosen})
 
 
-def option(description: str, default: Any, *others: Any, varies: Sequence[Any] = ()) -> Any:
-    """Declares an option of a client or system, such as `acks = sunder.option("replicas that must store a record",
+def option(
+    description: str,
+    default: Any,
+    *others: Any,
+    varies: Sequence[Any] = (),
+    metavar: str = "",
+    name: str = "",
+) -> Any:
+    """Declares an option of a client, a database or a world, such as `acks = sunder.option("replicas that must store a record",
     "all", "1")`.
 
     Users choose its value with `--option acks=1`, and the methods find it in `self.acks`. If `others` are given, users
@@ -140,6 +147,9 @@ def option(description: str, default: Any, *others: Any, varies: Sequence[Any] =
 
     `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With `--vary`, the seed
     chooses among them and the default.
+
+    The option of a world is a flag of its own, such as `--zone`. `name` replaces the attribute's name there, and `metavar`
+    stands for the value in the help.
 
     Raises UsageError for values that users cannot write.
     """
@@ -153,7 +163,8 @@ def option(description: str, default: Any, *others: Any, varies: Sequence[Any] =
     form = _choice((default, *others)) if others else form_of(type(default))
     return Option(
         description=description,
-        metavar=form.metavar,
+        metavar=metavar or form.metavar,
+        name=name,
         field="",
         form=form,
         default=default,
@@ -166,7 +177,7 @@ def option(description: str, default: Any, *others: Any, varies: Sequence[Any] =
 def collect_options(cls: type) -> dict[str, Option]:
     """Returns the options that a class declares with `option`, and replaces each attribute by its default."""
     found = {
-        name: msgspec.structs.replace(each, name=name, field=name)
+        name: msgspec.structs.replace(each, name=each.name or name, field=name)
         for name, each in vars(cls).items()
         if isinstance(each, Option)
     }

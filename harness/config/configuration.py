@@ -5,6 +5,7 @@ these dicts and makes `Settings` from them. `written` and `flags` convert `Setti
 """
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from itertools import chain
 from types import MappingProxyType
 from typing import Any
@@ -14,8 +15,9 @@ import msgspec
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
+from sunder.harness.common.options import Option
 from sunder.harness.config import fault_schedule
-from sunder.harness.config.objects import make_test, world_settings
+from sunder.harness.config.objects import list_own_options, make_test, world_settings
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system, usual_system
 from sunder.harness.config.settings import ALL, BUILT_IN, REMOVED, SIZES, Settings
@@ -24,16 +26,12 @@ from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Choices, Deployment, Timing
 from sunder.harness.core.test import Test
 from sunder.harness.core.validation import find_problems
+from sunder.harness.core.world import World
 from sunder.harness.judging.verdicts import must_be_obligations
 from sunder.harness.planted_bugs.catalog import MUTANTS
 from sunder.harness.worlds.simulator.world import needs_real_nodes
 from sunder.nemeses.fault import FAMILY
 from sunder.workloads import WORKLOADS
-
-OPTIONS = options.options_of(Settings)
-"""Every setting that users can write. Don't change their order: the ids of campaign jobs depend on it."""
-
-BY_KEY = {o.key: o for o in OPTIONS}
 
 ENVIRONMENT = "the environment"
 """The name that error messages use for settings from environment variables."""
@@ -51,6 +49,27 @@ REGISTRIES: dict[str, Mapping[str, Any]] = {
     "world": WORLDS,
 }
 """Everything that a setting can refer to by name. The keys are kinds, such as `workload`. Each value maps names to objects."""
+
+
+def list_options() -> Mapping[str, Option]:
+    """Returns every setting that users can write, by key. This includes the options of all known worlds."""
+    return _collect_options(tuple(WORLDS.values()))
+
+
+@lru_cache(4)
+def _collect_options(worlds: tuple[type[World], ...]) -> dict[str, Option]:
+    general, own = options.options_of(Settings), [o for w in worlds for o in list_own_options(w).values()]
+    # Don't change this order: the ids of campaign jobs depend on it.
+    at = [o.key for o in general].index("waive")
+    return {o.key: o for o in (*general[:at], *own, *general[at:])}
+
+
+def find_implied_world(chosen: Mapping[str, Any]) -> str | None:
+    """Returns the world that declares one of the chosen settings as an option of its own."""
+    owners = (
+        name for name, world in WORLDS.items() for o in list_own_options(world).values() if chosen.get(o.key)
+    )
+    return next(owners, None)
 
 
 def must_exist(kind: str, name: str) -> None:
@@ -75,7 +94,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
             raise must_repeat(source, {"faults": named})
         content["faults"] = fault_schedule.text_of(schedule)
     return options.read(
-        BY_KEY, content, f"key in {source}" if source else "key", f"{source}: " if source else ""
+        list_options(), content, f"key in {source}" if source else "key", f"{source}: " if source else ""
     )
 
 
@@ -84,7 +103,7 @@ def settings_of(values: Mapping[str, Any]) -> Settings:
 
     Raises UsageError if the settings contain an option that the system does not have.
     """
-    settings = Settings(**{BY_KEY[key].field: value for key, value in values.items()})
+    settings = _with_values(Settings(), values)
     own, known = dict(settings.options), options_of_system(settings.system)
     if known is not None:
         found = options.read(known, own, f"option of {settings.system}")
@@ -92,17 +111,30 @@ def settings_of(values: Mapping[str, Any]) -> Settings:
     return msgspec.structs.replace(settings, options=tuple(sorted(own.items())))
 
 
+def _with_values(s: Settings, changed: Mapping[str, Any]) -> Settings:
+    """Returns the settings with other values for these keys."""
+    known = list_options()
+    fields = {known[key].field: v for key, v in changed.items() if known[key].field in s.__struct_fields__}
+    own = dict(s.of_world) | {key: v for key, v in changed.items() if known[key].field not in fields}
+    of_world = tuple(sorted((key, v) for key, v in own.items() if v != known[key].default))
+    return msgspec.structs.replace(s, **fields, of_world=of_world)
+
+
 def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
     kept = {key: value for key, value in written.items() if key not in REMOVED}
+    if (
+        isinstance(world := kept.get("world"), str) and world not in WORLDS
+    ):  # its plugin declares the other keys
+        kept = {key: value for key, value in kept.items() if key in list_options()}
     return screen_settings(settings_of(read(kept, source)))
 
 
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
-    known = {o.variable: o.key for o in OPTIONS}
+    known = {o.variable: o.key for o in list_options().values()}
     removed = {f"SUNDER_{key.upper()}": key for key in REMOVED}
     found: dict[str, str] = {}
     for variable, value in environment.items():
@@ -139,7 +171,7 @@ def resolve(
     chosen = merge_settings(read(rest, file_name), given)
     settings = settings_of(complete_settings(chosen))
     if held := only_by_user(settings, given):
-        raise must_repeat(file_name, {key: BY_KEY[key].text(value) for key, value in held.items()})
+        raise must_repeat(file_name, {key: list_options()[key].text(value) for key, value in held.items()})
     validate(settings)
     return settings
 
@@ -158,8 +190,8 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
         chosen["nemesis"] = fault_schedule.families(fault_schedule.parse(chosen["faults"]))
     if chosen.get("workload") is not None:
         chosen.setdefault("system", usual_system(chosen["workload"]))
-    if chosen.get("kubernetes") is not None or chosen.get("manifest") is not None:
-        chosen.setdefault("world", "kubernetes")
+    if world := find_implied_world(chosen):
+        chosen.setdefault("world", world)
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))
@@ -219,7 +251,7 @@ def only_by_user(s: Settings, given: Mapping[str, Any] = MappingProxyType({})) -
 
     Leaves out settings with default values, and those in `given`, which the user has chosen.
     """
-    found = {o.key: v for o in OPTIONS if not o.by_file and (v := getattr(s, o.field)) != o.default}
+    found = {o.key: v for o in list_options().values() if not o.by_file and (v := s.get(o)) != o.default}
     known, chosen = options_of_system(s.system), dict(given.get("options", ()))
     found["options"] = {
         name: v for name, v in s.options if name not in chosen and (known is None or not known[name].by_file)
@@ -233,12 +265,12 @@ def screen_settings(settings: Settings) -> Settings:
     Of these settings, drops those that do not change what is tested.
     """
     held = only_by_user(settings)
-    usual = {BY_KEY[key].field: BY_KEY[key].default for key in held}
+    usual = _with_values(settings, {key: list_options()[key].default for key in held})
     own = held.get("options", {})
     return msgspec.structs.replace(
-        settings,
-        **{**usual, "options": tuple(pair for pair in settings.options if pair[0] not in own)},
-        withheld=tuple((k, BY_KEY[k].text(v)) for k, v in held.items() if k not in ABOUT_RESULTS),
+        usual,
+        options=tuple(pair for pair in settings.options if pair[0] not in own),
+        withheld=tuple((k, list_options()[k].text(v)) for k, v in held.items() if k not in ABOUT_RESULTS),
     )
 
 
@@ -248,16 +280,16 @@ def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
 
     The message contains no complete command to copy, because a stranger may have written the file.
     """
-    named = ", ".join(text for key, text in missing.items() if BY_KEY[key].metavar)
+    named = ", ".join(text for key, text in missing.items() if list_options()[key].metavar)
     return UsageError(
-        f"{source} cannot set {', '.join(BY_KEY[key].name for key in missing)}{f' (it names {named})' if named else ''}, because "
+        f"{source} cannot set {', '.join(list_options()[key].name for key in missing)}{f' (it names {named})' if named else ''}, because "
         f"the file may come from somebody else: to use this setting, add {' '.join(placeholders(missing))}"
     )
 
 
 def placeholders(keys: Iterable[str]) -> list[str]:
     """Returns the flags for these settings without their values, such as `--hosts FILE`."""
-    return [f"--{BY_KEY[key].name} {BY_KEY[key].metavar}".strip() for key in keys]
+    return [f"--{list_options()[key].name} {list_options()[key].metavar}".strip() for key in keys]
 
 
 # Checking
@@ -316,15 +348,17 @@ def check_test(test: Test, *, elsewhere: bool = False) -> None:
 
 def check_limits(s: Settings) -> None:
     """Raises UsageError for a number that no file or flag could set, such as a rate of 0."""
-    numbers = {o.key: o.form.write(v) for o in OPTIONS if isinstance(v := getattr(s, o.field), int | float)}
-    options.read(BY_KEY, numbers, "key")
+    numbers = {
+        o.key: o.form.write(v) for o in list_options().values() if isinstance(v := s.get(o), int | float)
+    }
+    options.read(list_options(), numbers, "key")
 
 
 def check_world_settings(s: Settings) -> None:
     """Raises UsageError for a setting that only other worlds have, such as `hosts` in containers."""
-    for o in OPTIONS:
-        worlds = [name for name, world in WORLDS.items() if o.field in world_settings(world)]
-        if worlds and s.world not in worlds and getattr(s, o.field) != o.default:
+    for o in list_options().values():
+        worlds = [name for name, world in WORLDS.items() if o.key in world_settings(world)]
+        if worlds and s.world not in worlds and s.get(o) != o.default:
             raise UsageError(
                 f"--{o.name} has no effect in the world {s.world}: add --world {' or '.join(worlds)}, or leave --{o.name} out"
             )
@@ -340,7 +374,7 @@ def system_of(mutant: str) -> str:
 
 def values(s: Settings) -> dict[str, Any]:
     """Returns all settings by key."""
-    return {o.key: getattr(s, o.field) for o in OPTIONS}
+    return {o.key: s.get(o) for o in list_options().values()}
 
 
 def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
@@ -356,7 +390,10 @@ def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
 
 def encode_settings(s: Settings) -> dict[str, Any]:
     """Returns the settings in the format of a settings file. `resolve(file=...)` and `read_saved_settings` read this format."""
-    content = {o.key: o.form.write(v) for o in OPTIONS if (v := getattr(s, o.field)) is not None}
+    known = (
+        o for o in list_options().values() if o.field in s.__struct_fields__ or o.key in dict(s.of_world)
+    )
+    content = {o.key: o.form.write(v) for o in known if (v := s.get(o)) is not None}
     return {**content, "options": written_options(s)}
 
 
@@ -376,11 +413,11 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
     words: list[str] = []
-    for o in OPTIONS:
-        value = getattr(s, o.field)
+    for o in list_options().values():
+        value = s.get(o)
         if o.key == "options":
             words += _flag(o, changed)
-        elif o.key in always or value != getattr(usual, o.field):
+        elif o.key in always or value != usual.get(o):
             words += _flag(o, value)
     return words
 
@@ -395,18 +432,14 @@ def own_settings(s: Settings) -> dict[str, str]:
 
 def own_flags(own: Mapping[str, str]) -> list[str]:
     """Returns the result of `own_settings` as command-line flags."""
-    return [word for key, text in own.items() for word in (f"--{BY_KEY[key].name}", text)]
+    return [word for key, text in own.items() for word in (f"--{list_options()[key].name}", text)]
 
 
-def _flag(option: options.Option, value: Any) -> list[str]:
+def _flag(option: Option, value: Any) -> list[str]:
     if isinstance(value, bool):
         return [f"--{option.name}" if value else f"--no-{option.name}"]
     text = option.text(value)
     return [f"--{option.name}", text] if text else []
-
-
-UNRECORDED = {"checkers"} | {o.key for o in OPTIONS if not o.by_file}
-"""Settings that histories leave out, mostly because they depend on the machine."""
 
 
 def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:
@@ -415,6 +448,8 @@ def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:
     `drawn` has the options whose values the seed has chosen.
     """
     known = options_of_system(s.system) or {}
-    content = {key: value for key, value in encode_settings(s).items() if key not in UNRECORDED}
+    # The others depend on the machine.
+    recorded = {o.key for o in list_options().values() if o.by_file} - {"checkers"}
+    content = {key: value for key, value in encode_settings(s).items() if key in recorded}
     own = {name: v for name, v in content["options"].items() if name in known and known[name].by_file}
     return {**content, "options": dict(sorted({**own, **drawn}.items()))}

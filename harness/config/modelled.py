@@ -43,6 +43,8 @@ def workload(name: str, client: type[Client]) -> PassThrough:
         description=f"The operations of {client.__name__} in random order. Finds results that the model {name} does not allow.",
         checkers=("linearizability", "availability", "logs"),
         values=values,
+        needs=tuple(values),
+        empty_at_first=True,
         final_f=next(f for f, kind in values.items() if kind is None),
         asks=each(ask),
     )

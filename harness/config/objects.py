@@ -2,6 +2,7 @@
 
 import secrets
 from dataclasses import fields
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ import msgspec
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option
 from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
@@ -42,15 +44,33 @@ NUMBERS = (
 """The fields that are the same in `Settings` and in `Test`."""
 
 
+@cache
+def list_own_options(world: type[World]) -> dict[str, Option]:
+    """Returns the options that a world declares as settings, by the name of the world's field."""
+    found: dict[str, Option] = {}
+    for field, each in world.options.items():
+        key = options.without_unit(each.name)
+        form = options.UNITS.get(field.rpartition("_")[2], each.form)
+        metavar = each.metavar if form is each.form else form.metavar
+        named = {
+            "name": key.replace("_", "-"),
+            "field": key,
+            "description": f"{world.name}: {each.description}",
+        }
+        found[field] = msgspec.structs.replace(each, form=form, metavar=metavar, **named)
+    return found
+
+
+@cache
 def world_settings(world: type[World]) -> dict[str, str]:
-    """Maps each setting that a world has to the name of its field, such as `hosts` to `hosts`."""
-    named = {"kubernetes" if field.name == "pods" else field.name: field.name for field in fields(world)}
-    return {setting: field for setting, field in named.items() if setting in Settings.__struct_fields__}
+    """Maps the key of each setting that a world has to the name of its field."""
+    general = {each.name: each.name for each in fields(world) if each.name in Settings.__struct_fields__}
+    return general | {each.key: field for field, each in list_own_options(world).items()}
 
 
 def make_world(settings: Settings) -> World:
-    kind = WORLDS[settings.world]
-    return kind(**{field: getattr(settings, setting) for setting, field in world_settings(kind).items()})
+    kind, values = WORLDS[settings.world], msgspec.structs.asdict(settings) | dict(settings.of_world)
+    return kind(**{field: values[key] for key, field in world_settings(kind).items() if key in values})
 
 
 def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
@@ -83,9 +103,11 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
 def make_settings(test: Test) -> Settings:
     """Returns the settings from which `make_test` makes the same test, if all its classes are known by their names."""
     assert test.script is None or isinstance(test.script, FaultScript), test.script
-    of_world: dict[str, Any] = {
-        setting: getattr(test.world, field) for setting, field in world_settings(type(test.world)).items()
+    kind = type(test.world)
+    general: dict[str, Any] = {
+        key: getattr(test.world, key) for key in world_settings(kind) if key in Settings.__struct_fields__
     }
+    own = ((each, getattr(test.world, field)) for field, each in list_own_options(kind).items())
     return Settings(
         preset=test.config.get("preset"),
         mutant=test.config.get("mutant"),
@@ -102,7 +124,8 @@ def make_settings(test: Test) -> Settings:
         seed=test.seed,
         reseed=tuple(test.reseed) or None,
         fail_fast=test.fail_fast or None,
-        **of_world,
+        of_world=tuple(sorted((each.key, value) for each, value in own if value not in (each.default, None))),
+        **general,
         **{name: getattr(test, name) for name in NUMBERS},
     )
 

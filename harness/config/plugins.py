@@ -1,4 +1,4 @@
-"""Loads plugins: Python files or modules with databases, faults, workloads, checkers or worlds as classes (docs/guides/extending.md).
+"""Loads plugins: Python files or modules with databases, faults, workloads, checkers and more (docs/guides/extending.md).
 
 A client in another language is a plugin too (program_plugins.py). Only plugins that the user has named or installed are
 loaded. A history, schedule, capsule or settings file can never load code.
@@ -25,11 +25,13 @@ from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.options import options_of
 from sunder.harness.config import modelled, own_files, program_plugins
+from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.fault_text import SERIES
-from sunder.harness.config.objects import make_test
+from sunder.harness.config.objects import list_own_options, make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, databases_in
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.settings import REMOVED, Settings
 from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, describe
 from sunder.harness.core.cluster.cluster import Cluster
@@ -40,10 +42,11 @@ from sunder.harness.core.parts import Choices
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import World
 from sunder.harness.worlds.nodes.world import RealWorld
+from sunder.history.formats.catalog import FORMATS
 from sunder.history.formats.data_types import DATA_TYPES, describe_users_model
+from sunder.history.formats.events import Format
 from sunder.nemeses.base import Family
 from sunder.workloads import WORKLOADS
-from sunder.workloads.pass_through import Declared
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Workload
 
@@ -52,6 +55,21 @@ VARIABLE = "SUNDER_PLUGINS"
 """The environment variable that names the plugins to load. Worker processes inherit it."""
 
 NAME = re.compile(r"[a-z][a-z0-9]*([_-][a-z0-9]+)*")
+
+OF_COMMANDS = (
+    "plugin",
+    "client",
+    "config",
+    "json",
+    "list",
+    "help",
+    "dry_run",
+    "budget",
+    "times",
+    "workers",
+    "resume",
+)
+"""Options of commands that are no settings. A world cannot have these names."""
 
 COPY_BYTES_MAX = 1_000_000
 """The maximum size of a file for the nodes that a run folder keeps a copy of."""
@@ -79,13 +97,31 @@ def add(module: ModuleType) -> None:
             WORKLOADS[name] = modelled.workload(name, client)
     classes = [each for base in (Fault, Checker, Workload, World) for each in own_classes(module, base)]
     classes = [each for each in classes if each.__name__[0] != "_"] + databases_in(module)
-    if not (classes or models):
+    formats = [each for each in vars(module).values() if isinstance(each, Format)]
+    commands = [each for each in vars(module).values() if _is_own_command(each, module)]
+    if not (classes or models or commands or formats):
         raise UsageError(
             f"{source} contains no client and no extension: write a class derived from sunder.Client to test a database, or one "
             "derived from sunder.Fault, sunder.Workload, sunder.Checker or sunder.World"
         )
     for each in classes:
         register(each, source)
+    for command in commands:
+        if command.name in COMMANDS.places:
+            raise UsageError(f"{source}: the command {command.name!r} exists already: choose another name")
+        COMMANDS[command.name] = command
+    if formats:
+        FORMATS[f"plugin {module.__name__}"] = formats
+
+
+def _is_own_command(thing: Any, module: ModuleType) -> bool:
+    """Whether this is a command of Click that the module defines. It may have imported others to call them."""
+    click = sys.modules.get("click")
+    return (
+        click is not None
+        and isinstance(thing, click.Command)
+        and thing.callback.__module__ == module.__name__
+    )
 
 
 def add_model(name: str, model: Model, source: str) -> None:
@@ -109,10 +145,9 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
         if CUSTOM_FAULTS.get(kind.name) is not kind:
             add_fault(kind, source, (*SERIES,))
         return kind.name
-    if kind.__module__.startswith("sunder.checkers.") and getattr(kind, "name", "") in CHECKERS:
+    if issubclass(kind, Checker) and CHECKERS.get(getattr(kind, "name", "")) is kind:
         return kind.name
     noun = next((noun for noun, (base, _) in KINDS.items() if base in kind.__mro__), "")
-    noun = "workload" if Declared in kind.__mro__ else noun
     if not noun:
         raise UsageError(
             f"{source}: {kind.__name__} is no extension: derive it from sunder.Database, sunder.Fault, sunder.Workload, "
@@ -139,9 +174,6 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
     return entry.name
 
 
-WORLD_FIELDS = tuple(dict.fromkeys(each.name for world in WORLDS.values() for each in fields(world)))
-"""The fields that a world can have, because settings exist for them."""
-
 NEEDS = {
     "checker": ("name", "check"),
     "workload": ("name", "description", "checkers", "operations", "final_f", "keys", "generator", "invoker"),
@@ -163,8 +195,8 @@ def _problem(noun: str, thing: Any) -> str:
         return str(refuse_unknown("final_f", thing.final_f, thing.operations))
     if noun == "workload":
         return _wrong_names("checkers", thing.checkers, CHECKERS, "list the checkers that judge it")
-    if noun == "world" and (own := [each.name for each in fields(thing) if each.name not in WORLD_FIELDS]):
-        return f"a saved run cannot keep its field {own[0]}: make it a ClassVar, or use one of {', '.join(WORLD_FIELDS)}"
+    if noun == "world":
+        return _check_options(thing)
     if noun == "system":
         return _wrong_names(
             "workloads",
@@ -173,6 +205,34 @@ def _problem(noun: str, thing: Any) -> str:
             "add methods such as `read` and `write` to its client",
         )
     return ""
+
+
+def _check_options(world: type[World]) -> str:
+    """Says what keeps a saved run from storing the fields of a world, or returns ""."""
+    own, names = list_own_options(world), [each.name for each in fields(world)]
+    for name in {*own} - {*names}:
+        return f"its option {name} is no field: add a type to it, and `@dataclass(frozen=True, kw_only=True)` to the class"
+    general = {each.name for known in WORLDS.values() for each in fields(known)} & {
+        *Settings.__struct_fields__
+    }
+    for name in {*names} - {*own} - general:
+        return f"a saved run cannot keep its field {name}: declare it with `sunder.option`, or make it a ClassVar"
+    taken = {each.key for each in options_of(Settings)} | {
+        *Settings.__struct_fields__,
+        *REMOVED,
+        *OF_COMMANDS,
+    }
+    for other in WORLDS.values():
+        inherited = issubclass(world, other) or other.name == world.name
+        taken |= set() if inherited else {each.key for each in list_own_options(other).values()}
+    return next(
+        (
+            f"the option --{each.name} exists already: choose another name"
+            for each in own.values()
+            if each.key in taken
+        ),
+        "",
+    )
 
 
 def _wrong_names(field: str, names: Collection[str], possible: Collection[str], remedy: str) -> str:

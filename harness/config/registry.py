@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import ast
-from collections import UserDict
 from collections.abc import Iterable, Mapping
 from importlib import import_module
-from importlib.resources import files
+from itertools import chain
+from pkgutil import iter_modules
 from types import ModuleType
 from typing import Any
 
@@ -19,23 +18,22 @@ from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import own_classes
-from sunder.harness.core.fault import add_fault
+from sunder.harness.core.fault import Fault, add_fault
 from sunder.harness.core.world import World
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.databases.txdb import Txdb
 from sunder.harness.worlds.containers.world import Docker
 from sunder.harness.worlds.hosts.world import Ssh
-from sunder.harness.worlds.kubernetes import faults as pod_faults
-from sunder.harness.worlds.kubernetes.world import Kubernetes
 from sunder.harness.worlds.simulator.world import Simulator
 from sunder.harness.worlds.vm.world import Emulator
+from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 
 SHIPPED = "sunder.harness.databases"
 """The package with the shipped databases. Each module describes one."""
 
-WORLDS: dict[str, type[World]] = {each.name: each for each in (Simulator, Docker, Ssh, Emulator, Kubernetes)}
+WORLDS = Registry[type[World]]("world", {each.name: each for each in (Simulator, Docker, Ssh, Emulator)})
 
 
 def find_world(name: str) -> type[World]:
@@ -50,40 +48,33 @@ class MissingDriver(UsageError):
     """A database cannot be used, because its Python driver is not installed. The message says how to install it."""
 
 
-class Databases(UserDict[str, type[Database]]):
-    """The databases by name.
+class Databases(Registry[type[Database]]):
+    """The databases by name. A database's module is imported only when it is used, because its driver may be missing."""
 
-    A database's module is imported only when the database is used, because its driver may not be installed. Until then,
-    its entry in `data` is the base class `Database`.
-    """
-
-    def __getitem__(self, key: str) -> type[Database]:
-        if self.data[key] is Database:
-            try:
-                [self.data[key]] = databases_in(import_module(f"{SHIPPED}.{key}"))
-            except ModuleNotFoundError as missing:
-                raise MissingDriver(
-                    f"{key} needs the Python package {missing.name}: run `pip install sunder-db[{key}]`"
-                ) from None
-        return self.data[key]
+    def load(self, name: str) -> type[Database]:
+        try:
+            found: Any = super().load(name)
+        except ModuleNotFoundError as missing:
+            raise MissingDriver(
+                f"{name} needs the Python package {missing.name}: run `pip install sunder-db[{name}]`"
+            ) from None
+        [database] = databases_in(found) if isinstance(found, ModuleType) else [found]
+        return database
 
     def describe(self, name: str) -> str:
         """Describes a database without importing its driver."""
-        if self.data[name] is not Database:
-            return declaration.summarize(self.data[name])
-        source = (files(SHIPPED) / f"{name}.py").read_text("utf-8")
-        return (ast.get_docstring(ast.parse(source)) or name).partition("\n")[0]
+        return self.read_summary(name) if name in self.places else declaration.summarize(self[name])
 
 
 _SIMULATED: dict[str, type[Database]] = {Dynamo.name: Dynamo, Txdb.name: Txdb}
-_WITH_DRIVERS = sorted(
-    path.name.removesuffix(".py")
-    for path in files(SHIPPED).iterdir()
-    if path.name.endswith(".py") and path.name[0] != "_" and path.name.removesuffix(".py") not in _SIMULATED
-)
-DATABASES = Databases(_SIMULATED | dict.fromkeys(_WITH_DRIVERS, Database))
+_WITH_DRIVERS = {
+    name: f"{SHIPPED}.{name}"
+    for _, name, is_package in iter_modules(import_module(SHIPPED).__path__)
+    if not (is_package or name[0] == "_" or name in _SIMULATED)
+}
+DATABASES = Databases("system", {**_SIMULATED, **_WITH_DRIVERS})
 
-for _fault in (*pod_faults.FAULTS, Backup, Maintenance):
+for _fault in (*chain(*Registry[Iterable[type[Fault]]]("faults").values()), Backup, Maintenance):
     add_fault(_fault, _fault.__module__, (*SERIES,))
 
 

@@ -1,10 +1,10 @@
 """Defines the settings that every run has. They are a test as plain data, which files and flags can describe."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.common.options import Help
+from sunder.harness.common.options import Help, Option
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 
@@ -55,7 +55,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     world: Annotated[
         str,
         Help(
-            "where nodes run: in the simulator, in containers, on your hosts, in containers of an emulated machine, or in pods",
+            "where nodes run, such as sim (the simulator), docker, ssh (your hosts) or vm (an emulated machine)",
             by_file=True,
         ),
     ] = "sim"
@@ -148,35 +148,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         int, Help("amount of data to write to the database before the test, such as 2GB", high=1_000_000)
     ] = 0
 
-    kubernetes: Annotated[
-        str | None,
-        Help("kubernetes: test the database in the pods with this label, or of this StatefulSet", "PODS"),
-    ] = None
-    manifest: Annotated[
-        str | None,
-        Help("kubernetes: create the database from this manifest, and remove it after the run", "FILE"),
-    ] = None
-    context: Annotated[
-        str | None, Help("kubernetes: the cluster, as `kubectl --context` names it", "NAME")
-    ] = None
-    namespace: Annotated[
-        str | None, Help("kubernetes: namespace of the pods, if the context does not set it", "NAME")
-    ] = None
-    service: Annotated[
-        str | None,
-        Help("kubernetes: clients connect to this Service, from the machines of the pods", "NAME"),
-    ] = None
-    operator: Annotated[
-        str | None,
-        Help(
-            "kubernetes: the report also shows the log of this Deployment, such as the database's operator",
-            "NAMESPACE/NAME",
-        ),
-    ] = None
-    helper_image: Annotated[
-        str | None,
-        Help("kubernetes: image of the pods that inject faults (see `sunder docs kubernetes`)", "IMAGE"),
-    ] = None
+    of_world: tuple[tuple[str, str | int | float | bool], ...] = ()
+    """The options that worlds declare themselves, if they differ from their defaults, sorted by key."""
+
     waive: Annotated[
         tuple[str, ...] | None,
         Help(
@@ -214,6 +188,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings that a file contained, although only the user may choose them (`configuration.read_saved_settings`). They have no effect.
     Each has its key and its value as text.
     """
+
+    def get(self, option: Option) -> Any:
+        """Returns the value of a setting, which may be an option of a world."""
+        if option.field in self.__struct_fields__:
+            return getattr(self, option.field)
+        return dict(self.of_world).get(option.key, option.default)
 
     @property
     def title(self) -> str:

@@ -18,10 +18,6 @@ from sunder.harness.common.options import Option, collect_options, option
 from sunder.harness.core.transport import Transport
 from sunder.workloads.connection import Definite
 
-METHODS = {"get": "read", "put": "write"}
-"""Maps operations of the workloads to methods of the client, if the names differ."""
-
-
 SHARES = ("none", "half", "all")
 """The possible values of `Client.follow_leader`."""
 

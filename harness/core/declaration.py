@@ -5,26 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from copy import copy
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from sunder.checkers.models import MODELS
 from sunder.harness.common.options import Option
-from sunder.harness.core.api.operations import is_operation
-from sunder.harness.core.client import METHODS, Client, has_leader
+from sunder.harness.core.client import Client, has_leader
 from sunder.harness.core.maintenance import Operation, find_operations
 from sunder.harness.core.parts import RELEASE_OPTIONS, Choices, Membership, Replication, Tolerance
-from sunder.workloads import API, WORKLOADS
-from sunder.workloads.requests import StoreWorkload
-from sunder.workloads.workload import Workload
+from sunder.workloads import WORKLOADS
 
 if TYPE_CHECKING:
     from sunder.harness.core.database import Database
     from sunder.harness.core.test import Test
 
 Declared: TypeAlias = "Database | type[Database]"
-
-NEEDED = {"register": ("read", "write"), "set": ("read", "cas"), "watch": ("write", "watch")}
-"""The methods that a client needs for these workloads. For any other workload, it needs one method for each operation."""
 
 DAMAGES = ("wipe", "rollback", "rot", "fsync")
 """The fault families that destroy synced data. Most databases need an operator to repair such damage."""
@@ -77,13 +71,7 @@ def list_workloads(database: Declared) -> tuple[str, ...]:
     client = database.client
     if client.workloads:
         return client.workloads
-    found = [
-        name
-        for name, workload in WORKLOADS.items()
-        if (needed := methods_of(workload))
-        and all(hasattr(client, method) and not is_operation(client, method) for method in needed)
-    ]
-    found += [API.name] * any(is_operation(client, name) for name in dir(client))
+    found = [name for name, workload in WORKLOADS.items() if workload.accepts(client)]
     # The first workload is the default: the user's own model, or `register`.
     found.sort(key=lambda name: (name not in MODELS, lacks_guarantee(database, name), name != "register"))
     return tuple(found)
@@ -129,19 +117,6 @@ def list_refused_faults(database: Declared) -> dict[str, str]:
         **tolerance.excluded_faults,
     }
     return {family: why for family, why in refused.items() if family not in tolerance.survives}
-
-
-def methods_of(workload: Workload) -> tuple[str, ...]:
-    """Returns the methods that a client needs for a workload. Empty if its methods do not show whether it can run it."""
-    if workload.name in NEEDED:
-        return NEEDED[workload.name]
-    if isinstance(workload, StoreWorkload) or workload.name == API.name:
-        return ()
-    asked = cast("Mapping[str, Any]", getattr(workload, "values", {}))
-    if workload.name in MODELS:
-        return tuple(asked)
-    # Clients need no methods for `drain` and `assign`, because sunder handles these operations itself.
-    return tuple(METHODS.get(f, f) for f in asked if f not in ("drain", "assign"))
 
 
 def own_classes(module: ModuleType, base: type[Any]) -> list[type[Any]]:

@@ -39,7 +39,7 @@ def explain_obstacle(test: Test) -> str:
     """Says why a test cannot be judged while it lasts, or returns ""."""
     from sunder.harness.judging.windows import can_judge_windows
 
-    if not getattr(test.workload, "generation_operations_max", 0):
+    if not test.workload.generation_operations_max:
         return f"the workload {test.workload.name} cannot move to new keys"
     if whole := [name for name in _list_checkers(test) if not can_judge_windows(name)]:
         return f"the checker {whole[0]} needs the whole history"

@@ -11,7 +11,6 @@ import msgspec
 from sunder.checkers.guarantees import (
     CONSISTENCY_LEVELS,
     SESSION_KINDS,
-    ApiGuarantee,
     CrashGuarantee,
     ExpectedExit,
 )
@@ -22,13 +21,11 @@ from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNOR
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common.errors import duration_seconds
 from sunder.harness.core import declaration
-from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method, takes
 from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.parts import Diagnostics, Part, Replication, Tolerance
 from sunder.harness.core.properties import properties_of
 from sunder.nemeses.fault import FAMILIES, FAMILY
-from sunder.workloads import API, TEMPLATE
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Workload
 
@@ -77,7 +74,7 @@ class Checks(Part):
 def collect(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns all guarantees of a run: those that the database declares, and those that only a waiver can remove."""
     declared, test = Checks.of(database).guarantees_by_checker(workload), database.test
-    if workload.name == TEMPLATE.name:  # sunder has no clients of its own
+    if not workload.has_clients:
         return declared | of_nodes(database, test.families)
     always = {"availability": True, **of_nodes(database, test.families)}
     if Replication.of(database).read_every_node or not (
@@ -109,8 +106,8 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
         kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
-    if workload.name == API.name:
-        return found | {"api": describe_api(database, one_node=_uses_one_node(database))}
+    if (own := workload.declare(database, declaration.list_levels(database).get(workload.name))) is not None:
+        return found | own
     if workload.name in MODELS:
         return found | {"linearizability": {"model": workload.name}}
     if workload.name in REGISTERS and not isinstance(
@@ -122,36 +119,6 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     if workload.name == "set" and declaration.list_levels(database).keys().isdisjoint({"set", "register"}):
         found["linearizability"] = True  # the whole set is one value in a register
     return found
-
-
-def describe_api(database: Database, *, one_node: bool = False) -> dict[str, Any]:
-    """Returns the guarantee for the checker `api`. Raises ValueError if the marked methods cannot show anything."""
-    marked = find_signatures(database.client)
-    reads = tuple(each.name for each in marked if each.reads)
-    if not reads:
-        raise ValueError("mark a method that returns the data with `@sunder.operation(reads=True)`")
-    if not any(each.concurrent and not each.reads for each in marked):
-        raise ValueError("mark a method that changes the data with `@sunder.operation`")
-    sequential = tuple(each.name for each in marked if not each.concurrent)
-    return msgspec.to_builtins(ApiGuarantee(tuple(each.name for each in marked), reads, sequential, one_node))
-
-
-def _uses_one_node(database: Database) -> bool:
-    """Whether each case of the workload `api` must stay on one node. Raises ValueError if the class does not say so."""
-    levels, choice = (
-        declaration.list_levels(database),
-        'write `guarantees = {"api": "linearizable"}`, or "one node" to keep each case on one node',
-    )
-    is_weak = (
-        takes(database.client, "write", "context") or levels.get("register", "linearizable") != "linearizable"
-    )
-    if "api" not in levels and is_weak and database.test.world.nodes > 1:
-        raise ValueError(
-            f"serial orders can judge calls through different nodes only if they are linearizable: {choice}"
-        )
-    if (level := levels.get("api", "linearizable")) not in ("linearizable", "one node"):
-        raise ValueError(f"{level!r} is unknown: {choice}")
-    return level == "one node"
 
 
 def _list_needed_operations(workload: Workload) -> list[str]:

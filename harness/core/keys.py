@@ -48,7 +48,7 @@ RECENT_NS = 30 * SECOND
 
 def can_retire(workload: Workload) -> bool:
     """Whether clients can move to new keys at any time, and whether reads of these keys change nothing."""
-    return bool(getattr(workload, "generation_operations_max", 0))
+    return bool(workload.generation_operations_max)
 
 
 def choose_lifetime(test: Test, *, is_followed: bool) -> Lifetime | None:
@@ -57,12 +57,12 @@ def choose_lifetime(test: Test, *, is_followed: bool) -> Lifetime | None:
     if not parts:
         return None
     least = OPERATIONS_PER_KEY_MIN * test.keys
-    most = min(getattr(part, "generation_operations_max", 0) for part in parts) * max(1, test.keys // 10)
+    most = min(part.generation_operations_max for part in parts) * max(1, test.keys // 10)
     if is_followed:
         return Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
     if any(_hides_lost_writes(test, part) for part in parts):
         return Lifetime(ns=test.time_ns * test.keys // KEYS_MAX, operations_min=least, operations_max=most)
-    grows = any(getattr(part, "values_grow", False) for part in parts)
+    grows = any(part.values_grow for part in parts)
     return Lifetime(operations_max=most) if grows and test.time_seconds > SAME_KEYS_SECONDS_MAX else None
 
 

@@ -8,7 +8,7 @@ history judged.
 from contextlib import aclosing
 
 from sunder.harness.core.participant import Participants
-from sunder.harness.core.participants import PARTICIPANTS
+from sunder.harness.core.participants import list_participants
 from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.observation import Observation
@@ -23,7 +23,7 @@ async def run_rounds(session: Session) -> None:
     examiner = Examiner(session, load)
     observation = Observation(session, load)  # records the state of the nodes in the background
     async with aclosing(load), session.running_nodes():
-        participants = Participants(session, PARTICIPANTS)
+        participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
 
         # In each round, clients work while faults strike. Then the cluster must recover, and sunder examines it.

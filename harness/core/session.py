@@ -37,7 +37,6 @@ from sunder.history.alarms import Processes
 from sunder.history.journal import Journal, MemoryJournal
 from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads import API
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.several import Several, SeveralInvoker, parts_of
 from sunder.workloads.workload import Options, Workload
@@ -91,13 +90,7 @@ class Session:
         """Returns a new invoker of the workload, with a client that talks to this node."""
 
         def connect(workload: Workload) -> Invoker:
-            cluster, name = self.cluster, str(process)
-            is_api = workload.name == API.name
-            connection = (
-                cluster.open_caller(node, name)
-                if is_api
-                else cluster.open_connection(workload.name, node, name)
-            )
+            connection = workload.connect(self.cluster, node, str(process))
             return workload.invoker(connection, process, options or self.test.workload_options)
 
         return (

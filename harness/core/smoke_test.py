@@ -2,18 +2,16 @@
 
 import asyncio
 import time
-from contextlib import closing, suppress
-from dataclasses import replace
+from contextlib import suppress
 from itertools import islice
 from typing import Any, cast
 
 from sunder.checkers.health.formation import Formed
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.declaration import methods_of
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.parts import Timing
@@ -23,15 +21,12 @@ from sunder.history.generator import draws, sequence
 from sunder.history.op import UNCHANGED, Header
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
-from sunder.workloads import API, WORKLOADS
-from sunder.workloads.api import draw_serial_case
+from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.workload import Options, Workload
 
 OPERATIONS = 40
 """The number of operations of each workload."""
-
-CASES_PER_OPERATION = 5
 
 
 class Wrong(Exception):
@@ -59,8 +54,8 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
         workload = WORKLOADS[name]
         cluster.suffix = f"{suffix}-{name}"  # each workload needs keys that have no values yet
         try:
-            if name == API.name:
-                _ok(tell, f"{name}: {await try_operations(cluster, node)}", began)
+            if (worked := await workload.try_out(cluster, node)) is not None:
+                _ok(tell, f"{name}: {worked}", began)
                 working.append(name)
                 continue
             connection = cluster.open_connection(name, node, "0")
@@ -78,7 +73,7 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
             wrong = True
         else:
             working.append(name)
-            _ok(tell, f"{name}: {', '.join(methods_of(workload))}", began)
+            _ok(tell, f"{name}: {', '.join(workload.methods)}", began)
     if others := tuple(each for each in world.nodes if each != node):
         for what, fault in (("killed", Kill(others)), ("serve again", Restart(others))):
             began = time.monotonic()
@@ -154,26 +149,6 @@ async def perform(
     for verdict in check_all(journal.read_journal(kept.bytes()), workload.checkers):
         if verdict.fails:
             raise Wrong(f"{verdict.reason}")
-
-
-async def try_operations(cluster: Cluster, node: str) -> str:
-    """Calls each operation of the workload `api` a few times, and counts them. Raises Wrong if one never answers."""
-    test = replace(cluster.test, workload=API)
-    if problem := next(iter(test.database.problems()), None):
-        return f"not tried, because {problem}"
-    Checks.of(test.database).guarantees_by_checker(API)
-    signatures, answered, errors = test.workload_options.signatures, set[str](), dict[str, str]()
-    with closing(cluster.open_caller(node, "try")) as caller:
-        for number in range(CASES_PER_OPERATION * len(signatures)):
-            case = draw_serial_case(signatures, draws(1), number)
-            run = caller.begin(case, f"t{number}")
-            for i, call in enumerate(case.calls):
-                answer = await run.call(i, caller.lane(0))
-                answered |= {call.method} if answer.type == "ok" else set()
-                errors[call.method] = str(answer.value)
-    for method in sorted(errors.keys() - answered):
-        raise Wrong(f"{method} never returned an answer: {errors[method]}")
-    return f"{len(signatures)} operations"
 
 
 async def _check_new_key(connection: DriverConnection, guaranteed: object, *, compares: bool) -> None:

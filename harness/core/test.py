@@ -13,7 +13,6 @@ from sunder.checkers.verdict import Checker
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import declaration
-from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.client import has_method
 from sunder.harness.core.database import Database
 from sunder.harness.core.fault import Fault
@@ -24,7 +23,6 @@ from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint
 from sunder.nemeses.schedule import Schedule, TimedFault
-from sunder.workloads import API, TEMPLATE
 from sunder.workloads.workload import Options, Workload
 
 
@@ -180,7 +178,7 @@ class Test:
             n=replicas,
             hold_seconds=self.hold_seconds,
             streams=streams,
-            signatures=find_signatures(client) if self.workload.name == API.name else (),
+            of_client=self.workload.read_client(client),
             streams_deletes=streams and has_method(client, "delete"),
         )
 
@@ -196,7 +194,7 @@ class Test:
     @property
     def can_have_rounds(self) -> bool:
         """Whether the run can be divided into several rounds."""
-        return self.script is None and not self.creeping_rot and getattr(self.workload, "can_pause", True)
+        return self.script is None and not self.creeping_rot and self.workload.can_pause
 
     @property
     def has_own_rounds(self) -> bool:
@@ -226,4 +224,4 @@ class Test:
     @property
     def ends_with_clients(self) -> bool:
         """Whether the run ends as soon as the clients have finished. In a simulation, the later phases cost little."""
-        return self.lean and not self.world.simulated and self.workload.name not in (API.name, TEMPLATE.name)
+        return self.lean and not self.world.simulated and not self.workload.list_participants()

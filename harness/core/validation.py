@@ -7,7 +7,7 @@ from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core import declaration, following, guarantees
 from sunder.harness.core.client import Node, has_leader, takes
-from sunder.harness.core.declaration import DAMAGES, NEEDED
+from sunder.harness.core.declaration import DAMAGES
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Backups, Deployment, Replication, Tolerance
@@ -16,7 +16,7 @@ from sunder.harness.core.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.fault import FAMILIES, FAMILY
 from sunder.nemeses.membership import MEMBERS_MIN
-from sunder.workloads import API, TEMPLATE, WORKLOADS
+from sunder.workloads import REGISTER, WORKLOADS
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.several import Several, overlap, parts_of
 from sunder.workloads.workload import Options
@@ -41,16 +41,8 @@ def _of_workload(test: Test) -> Iterator[str]:
     database, workload = test.database, test.workload
     if isinstance(workload, Several) and (both := overlap(workload, Options(keys=test.keys))):
         yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
-    if isinstance(workload, Several) and API.name in (part.name for part in workload.parts):
-        yield "the workload api needs a run of its own: leave out the other workloads"
-    if workload.name == API.name and API.name not in declaration.list_workloads(database):
-        yield f"the client of {database.name} marks no operations: add `@sunder.operation` to its methods (see `sunder docs api-workload`)"
-    if workload.name == API.name and (BACKUP in test.families or database.client.load is not None):
-        yield "the workload api chooses its own calls, and no restore may undo them: leave out backup, and the client's `load`"
-    if TEMPLATE.name in (part.name for part in parts_of(workload)) and declaration.list_workloads(
-        database
-    ) != (workload.name,):
-        yield "the workload template runs the commands of an Antithesis test template: add --system antithesis"
+    for part in parts_of(workload):
+        yield from part.find_problems(test)
     # A database that keeps siblings can run every workload that only reads and writes keys.
     keeps_siblings = takes(database.client, "write", "context")
     is_listed = {part.name for part in parts_of(workload)} <= {*declaration.list_workloads(database)}
@@ -148,7 +140,7 @@ def _of_limits(test: Test) -> Iterator[str]:
         if name not in (*test.world.measures, "latency"):
             what = f"the {RESOURCES[name].title} of a node {test.world.where}"
             yield f"{what} cannot be measured: leave out --{name}-max, or use --world docker"
-    if test.preload_mb and not all(hasattr(database.client, f) for f in NEEDED["register"]):
+    if test.preload_mb and not all(hasattr(database.client, f) for f in REGISTER.methods):
         yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
     if test.convergence_max_seconds and "convergence" not in Checks.of(database).guarantees_by_checker(
         test.workload

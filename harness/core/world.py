@@ -16,6 +16,7 @@ import msgspec
 
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.client import Client
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.transport import Transport
@@ -57,6 +58,10 @@ class World:
     """Whether a run takes far longer than the test's own time. Campaigns then wait longer, and shrink no failures."""
     restarts_nodes: ClassVar[bool] = False
     """Whether the world starts killed nodes again by itself."""
+    orchestrator: ClassVar[str] = ""
+    """The system that manages the nodes, if there is one. Log lines with its events begin with its name in lower case and a colon."""
+    options: ClassVar[Mapping[str, Option]] = {}
+    """The fields that it declares with `sunder.option`. Each becomes an option of `sunder run`, which saved runs keep."""
     measures: ClassVar[tuple[str, ...]] = ()
     """What `RunningWorld.measure` can find out about a node: `memory`, `disk` and `files`."""
 
@@ -64,6 +69,9 @@ class World:
     """The number of nodes, unless the world finds them itself."""
     spares: int = 0
     """The number of further nodes that run from the start, and may join the cluster later."""
+
+    def __init_subclass__(cls) -> None:
+        cls.options = {**cls.options, **collect_options(cls)}
 
     def open(self, cluster: Cluster, folder: Path | None) -> RunningWorld:
         """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""

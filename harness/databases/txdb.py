@@ -11,12 +11,10 @@ import msgspec
 from sunder.checkers.models import MODELS
 from sunder.checkers.registry import also_read
 from sunder.harness.common.options import Help, options_of, struct_of
-from sunder.harness.core.api.arguments import earlier
-from sunder.harness.core.api.operations import operation
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import Checks, describe_api
+from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Choices, Diagnostics, Replication, Timing, Tolerance
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
@@ -26,6 +24,7 @@ from sunder.store.txdb.node import Node as TxdbNode
 from sunder.store.txdb.transaction import Isolation
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.marks import earlier, operation
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Workload
 
@@ -156,7 +155,7 @@ class TxdbChecks(Checks):
         }
         judging = workload.checkers
         if "api" in guarantees and "api" in judging:
-            guarantees["api"] = describe_api(self.database)
+            guarantees |= workload.declare(self.database, "linearizable") or {}
         return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
 
 

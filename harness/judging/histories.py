@@ -16,7 +16,8 @@ from sunder.checkers import models
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
-from sunder.checkers.registry import Around, find_checker
+from sunder.checkers.registry import find_checker
+from sunder.checkers.running import Around
 from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.judging import run_files, verdicts

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers import registry
+from sunder.checkers import registry, running
 from sunder.checkers.obligations import HARNESS, Decision, checker_of, decide, obligations
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import Checker, Valid, Verdict
@@ -43,7 +43,7 @@ def judge(
     *,
     waived: Sequence[str] = (),
     failure: Failure | None = None,
-    around: registry.Around = nullcontext,
+    around: running.Around = nullcontext,
     witnesses: bool = True,
 ) -> Decision:
     """Judges a history by the obligations in its header. Raises UsageError if a name is unknown.
@@ -54,9 +54,7 @@ def judge(
     history = with_header(
         history, prepare_header(history.header, chosen, waived, is_run=bool(history.phases))
     )
-    verdicts = registry.check_all(
-        history, select_needed_checkers(history), around=around, witnesses=witnesses
-    )
+    verdicts = running.check_all(history, select_needed_checkers(history), around=around, witnesses=witnesses)
     return conclude(history, verdicts, failure)
 
 

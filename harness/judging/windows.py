@@ -28,9 +28,9 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from sunder.checkers import registry
 from sunder.checkers.obligations import Decision, checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
+from sunder.checkers.running import check_all, run_checker
 from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.outline import Outline
@@ -182,13 +182,13 @@ class WindowJudge:
                 self._check(window, self._fetch(window))  # there was no valid window to compare it with
         known = {name: self._sum_up(name) for name in self._checkers}
         observations = _restrict(self._outline.list_observations(), _keys_in(latest))
-        for verdict in registry.check_all(Excerpt(self._header, [*observations, *latest]), names):
+        for verdict in check_all(Excerpt(self._header, [*observations, *latest]), names):
             is_partial = verdict.judged and len(self._windows.keys() - {NO_WINDOW}) > LAST_WINDOWS
             earlier = [f"{verdict.checker} before the last windows"] * is_partial
             not_judged = "; ".join(filter(None, [verdict.not_judged, *earlier]))
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if CHECKERS[name].subject == "run"]
-        known |= {verdict.checker: verdict for verdict in registry.check_all(outline, others)}
+        known |= {verdict.checker: verdict for verdict in check_all(outline, others)}
         decision = verdicts.conclude(outline, [known[name] for name in needed if name in known], failure)
         return Judged(decision, self._illustrate(decision))
 
@@ -303,7 +303,7 @@ class WindowJudge:
         found = {
             verdict.checker: (verdict, part)
             for part, own in ((history, [n for n in self._checkers if n not in names]), (ended, names))
-            for verdict in (registry.check_all(part, own, witnesses=False) if own else ())
+            for verdict in (check_all(part, own, witnesses=False) if own else ())
         }
         window.verdicts = {}
         window.had_companions = self._companions.keys() >= {*self._checkers}
@@ -329,7 +329,7 @@ class WindowJudge:
         both = Excerpt(
             self._header, [*self._describe_nodes(sorted(clients, key=lambda e: e.index)), *clients]
         )
-        return registry.run_checker(checker, both).valid is Valid.VALID
+        return run_checker(checker, both).valid is Valid.VALID
 
     def _note(self, window: _Window, verdict: Verdict) -> None:
         if verdict.valid is Valid.INVALID:
@@ -346,7 +346,7 @@ class WindowJudge:
         events = self._outline.harness_events
         for name in sorted(self._changed - self._announced):
             own = [e for e in events if e.process == NEMESIS or self._watched.get(e.f) == name]
-            self._announce(registry.run_checker(name, Excerpt(self._header, own)))
+            self._announce(run_checker(name, Excerpt(self._header, own)))
         self._changed.clear()
         self._watch_index = len(self._stream) + len(events) // 2
 
@@ -371,7 +371,7 @@ class WindowJudge:
             _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
             others = f" (and {len(found) - 1:,} more windows)" if found[1:] else ""
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
-        example = self._examples.get(checker) or registry.run_checker(checker, History(self._header, ()))
+        example = self._examples.get(checker) or run_checker(checker, History(self._header, ()))
         summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
         across = [f"{checker} across the borders of windows"] * (CHECKERS[checker].spans_keys and windows > 1)
         not_judged = "; ".join(filter(None, [example.not_judged, *across]))
@@ -387,7 +387,7 @@ class WindowJudge:
         keys = {each.key for each in verdict.anomalies}
         for part in ([event for event in events if event.key in keys], events):  # few keys are quicker
             history = Excerpt(self._header, [*self._describe_nodes(part or events), *context, *part])
-            [again] = registry.check_all(history, [verdict.checker])
+            [again] = check_all(history, [verdict.checker])
             if len(again.anomalies) >= len(verdict.anomalies):
                 return again
         return verdict
@@ -507,7 +507,7 @@ def _as_final(history: History, reads: Sequence[Operation]) -> History:
 
 def _without_stand_ins(history: History, provisional: Verdict) -> Verdict:
     """Returns what a window proves by itself, if it is not valid with the auditor's reads in place of final ones."""
-    real = registry.run_checker(provisional.checker, history)
+    real = run_checker(provisional.checker, history)
     if real.valid is not Valid.VALID:
         return real
     reason = f"some keys got no final read, although an earlier read showed this: {provisional.reason}"

@@ -4,17 +4,13 @@ from itertools import pairwise
 
 import msgspec
 
-from sunder.checkers.models import MODELS
 from sunder.harness.config.registry import find_world
-from sunder.harness.core.cluster.connection import EMPTY_AT_FIRST, with_suffix
+from sunder.harness.core.cluster.connection import with_suffix
 from sunder.nemeses.schedule import Schedule, TimedOp
-from sunder.workloads import API
+from sunder.workloads import find_workload
 
 OPERATIONS_MAX = 1_000
-"""The maximum number of operations in all rounds together."""
-
-CASES_MAX = 150
-"""The same for the workload `api`, in which an operation has about ten calls."""
+"""The maximum number of requests in all rounds together."""
 
 ROUND_NS = 2_000_000
 """The pause between two rounds. If the nodes answer more slowly than planned, the rounds overlap."""
@@ -36,12 +32,12 @@ def repeat_schedule(schedule: Schedule, world: str) -> Schedule:
     the same history every time.
     """
     ops = sorted(schedule.ops, key=lambda o: (o.time, o.order))
-    may_rename = schedule.workload in (*EMPTY_AT_FIRST, API.name) or schedule.workload in MODELS
-    if find_world(world).deterministic or schedule.faults or not ops or not may_rename:
+    workload = find_workload(schedule.workload)
+    if find_world(world).deterministic or schedule.faults or not ops or not workload.empty_at_first:
         return schedule
     if any(o.key is None and o.f != "txn" for o in ops):
         return schedule
-    rounds = (CASES_MAX if schedule.workload == API.name else OPERATIONS_MAX) // len(ops)
+    rounds = OPERATIONS_MAX // workload.calls_per_operation // len(ops)
     if rounds < 2:
         return schedule
     times = [0]

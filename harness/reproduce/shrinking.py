@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.api.cases import CASE, Case, list_smaller_cases
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.judging.result import Failure, Result
@@ -23,7 +22,7 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import Disruption, Rollback, Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
-from sunder.workloads import API
+from sunder.workloads import find_workload
 
 GUESS_END_NS = 4_000_000_000
 """The maximum time between the last event and the end of a schedule that the function `part` makes."""
@@ -326,12 +325,10 @@ def part(
 
 
 def _with_fewer_calls(schedule: Schedule, number: int) -> Iterator[Schedule]:
-    """Yields the schedule with smaller versions of an operation, if this is a case of the workload `api`."""
+    """Yields the schedule with smaller versions of an operation, if its workload knows any."""
     op = schedule.ops[number]
-    if (schedule.workload, op.f) != (API.name, CASE):
-        return
-    for case in list_smaller_cases(msgspec.convert(op.value, Case, str_keys=True)):
-        smaller = msgspec.structs.replace(op, value=msgspec.to_builtins(case, str_keys=True))
+    for value in find_workload(schedule.workload).simplify(op.f, op.value):
+        smaller = msgspec.structs.replace(op, value=value)
         yield msgspec.structs.replace(
             schedule, ops=(*schedule.ops[:number], smaller, *schedule.ops[number + 1 :])
         )

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterator, Mapping
-from functools import cache
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
-from pkgutil import iter_modules
 from typing import Any
 
 import msgspec
@@ -16,13 +15,13 @@ from msgspec import UNSET
 
 from sunder.history import compiled, limits
 from sunder.history.compiled import NoColumns
-from sunder.history.formats import tools
 from sunder.history.formats.edn import SPACE
 from sunder.history.formats.events import Format
 from sunder.history.formats.meaning import Reading, interpret
 from sunder.history.history import Malformed
 from sunder.history.op import BOM, FORMAT
 from sunder.history.stored import without_gc
+from sunder.registry import Registry
 
 HEAD_BYTES = 65536
 """The number of bytes at the start of a file that are examined to recognise its format."""
@@ -32,16 +31,15 @@ BRACES_MAX = 8
 ends the last complete operation."""
 
 
-@cache
-def every_format() -> tuple[Format, ...]:
-    """Returns the formats of all tools. Files in the folder `tools` list them."""
-    files = sorted(module.name for module in iter_modules(tools.__path__))
-    modules = (import_module(f"{tools.__name__}.{name}") for name in files)
-    found = (format for module in modules for format in getattr(module, "FORMATS", ()))
-    return tuple(sorted(found, key=lambda format: format.general))
+FORMATS = Registry[Sequence[Format]]("formats")
+"""The formats of each tool. All of them come from plugins."""
 
 
-@cache
+def every_format() -> list[Format]:
+    """Returns the formats of all tools, in the order in which a file is compared with them."""
+    return sorted(chain(*FORMATS.values()), key=lambda format: format.general)
+
+
 def formats_by_name() -> dict[str, Format]:
     return {format.name: format for format in every_format()}
 
@@ -166,7 +164,7 @@ def parse_history(
         body = known.rewritten(body)
         if not meanings and compiled.worthwhile_for(body) and compiled.available():
             with contextlib.suppress(NoColumns):
-                reader = import_module(f"sunder.history.formats.{known.large}")
+                reader = import_module(known.large)
                 return reader.read_columns(body, known, model=model, initial=initial)
         found = interpret(known.read(body), known, model=model, initial=initial, meanings=meanings)
         return msgspec.structs.replace(found, message=limits.printable(found.message))

@@ -155,7 +155,7 @@ class Format(msgspec.Struct, frozen=True):
     map."""
     rewritten: Callable[[bytes], bytes] = lambda body: body
     """Converts the content to a form that the compiled readers can read."""
-    large: str = "large"
+    large: str = "sunder.history.formats.large"
     """The module that reads large files of this format with compiled kernels."""
     stored: str = ""
     """The name of the history in the folder of a run. The file may also be compressed, with a suffix such as `.gz`."""

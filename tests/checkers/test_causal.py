@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, assume, given, settings
 from test_oracles import many
 
 from sunder.checkers.registers.causal import Causal
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Undecidable, Valid
 from sunder.history.history import History, Operation
 from sunder.history.op import Header

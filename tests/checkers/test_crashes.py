@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.judging import failure_names
 from sunder.harness.judging.result import build_result

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import sunder
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Verdict
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.history.history import History

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from sunder.checkers.registry import CHECKERS, check_all
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.cli.main import call
 from sunder.history.history import History

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.history.op import Header
 from sunder.history.text import parse
 

@@ -14,7 +14,8 @@ import msgspec
 import pytest
 
 from sunder.checkers.isolation_levels import LEVELS, Guarantee, forbidden
-from sunder.checkers.registry import CHECKERS, run_checker
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid
 from sunder.checkers.witness import minimal_witness
 from sunder.checkers.witness.explanation import witness_lines

@@ -18,7 +18,8 @@ from test_oracles import many
 from tiny_histories import ELEMENTS, FAULTS, REGISTERS, SINGLE_VALUES
 from two_paths import kernels_judge_every_history
 
-from sunder.checkers.registry import CHECKERS, check_all
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History, Malformed
 from sunder.history.journal import read_journal

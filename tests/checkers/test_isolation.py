@@ -12,7 +12,7 @@ import pytest
 import random_transactions
 
 from sunder.checkers.isolation_levels import LEVELS, forbidden, ruled_out
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.transactions import cycles
 from sunder.checkers.transactions.dependencies import (
     Inference,

@@ -11,7 +11,7 @@ import pytest
 from building import guarantees_of
 
 import sunder
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Op

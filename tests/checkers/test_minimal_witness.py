@@ -10,8 +10,9 @@ from test_oracles import PROOFS
 from tiny_histories import Tiny
 
 from examples import FEW, MANY
-from sunder.checkers import registry
-from sunder.checkers.registry import CHECKERS, check_all
+from sunder.checkers import running
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Checker, Edge
 from sunder.checkers.witness import minimal_witness
 from sunder.checkers.witness.minimal_witness import LARGE_MAX, Examination, reports_anomaly
@@ -102,7 +103,7 @@ def test_a_condition_can_prove_that_a_value_was_overwritten(answer: str) -> None
 
 def holds(history: History, name: str) -> None:
     checker = CHECKERS[name]()
-    verdict = registry.run_checker(checker.name, history)
+    verdict = running.run_checker(checker.name, history)
     if not verdict.anomalies:
         return
     source = Source(history)
@@ -129,7 +130,7 @@ def _stands_by_itself(examination: Examination, checker: Checker, found: Anomaly
     cut = examination.cut(found)
     needed = [i for i in found.witness if i not in found.context]
     alone = cut.only(needed)
-    assert reports_anomaly(registry.run_checker(checker.name, alone), found)
+    assert reports_anomaly(running.run_checker(checker.name, alone), found)
     oracle = PROOFS[checker.name].definition
     assert (found.kind, found.key) in {(kind, key) for kind, key, _ in oracle(alone).found}
     for index, left in zip(found.witness, found.without, strict=True):
@@ -137,7 +138,7 @@ def _stands_by_itself(examination: Examination, checker: Checker, found: Anomaly
         without = [i for i in needed if i != index]
         if index in needed and without:
             less = cut.only(without)
-            assert not reports_anomaly(registry.run_checker(checker.name, less), found)
+            assert not reports_anomaly(running.run_checker(checker.name, less), found)
             assert (found.kind, found.key) not in {(kind, key) for kind, key, _ in oracle(less).found}
 
 

@@ -15,7 +15,7 @@ import pytest
 
 import sunder
 from sunder.checkers import models
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import OverBudget, Valid
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.history import NEVER, History, Operation

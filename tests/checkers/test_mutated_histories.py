@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from mutations import MUTATIONS, Mutation
 
-from sunder.checkers import registry
+from sunder.checkers import running
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
@@ -40,13 +40,13 @@ def valid_history(workload: str, seed: int) -> History:
 def kinds(name: str, mutation: Mutation, seed: int) -> int:
     """Applies the mutation in several places, and checks that each anomaly is found. Returns the number of places."""
     history = valid_history(mutation.of, seed)
-    before = registry.run_checker(mutation.checker, history)
+    before = running.run_checker(mutation.checker, history)
     if before.valid is not Valid.VALID:
         return 0
     cases = list(mutation.make(history))
     tried = Random(f"{name} {seed}").sample(cases, min(PLACES, len(cases)))
     for case in tried:
-        verdict = registry.run_checker(mutation.checker, case.history)
+        verdict = running.run_checker(mutation.checker, case.history)
         if mutation.checker == "faults":
             assert (verdict.valid, verdict.reason[:10]) == (Valid.UNKNOWN, "not tested")
             continue

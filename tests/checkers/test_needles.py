@@ -11,7 +11,7 @@ import pytest
 from test_golden import FILES, VERDICTS, told
 from two_paths import kernels_judge_every_history
 
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.transactions import arbitration
 from sunder.history.history import History
 from sunder.history.op import Header, Op

@@ -17,7 +17,7 @@ from test_oracles import many
 from tiny_histories import ELEMENTS, REGISTERS, SINGLE_VALUES, Tiny
 
 from examples import FEW, MANY
-from sunder.checkers import registry
+from sunder.checkers import running
 from sunder.checkers.verdict import ANOMALIES_MAX
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Op
@@ -155,7 +155,7 @@ NOT_NEUTRAL = {
 
 
 def said(name: str, history: History) -> tuple[Any, ...]:
-    verdict = registry.run_checker(name, history)
+    verdict = running.run_checker(name, history)
     kinds = Counter(a.kind for a in verdict.anomalies) if len(verdict.anomalies) < ANOMALIES_MAX else None
     return verdict.valid, verdict.judged, kinds, verdict.evidence.get("kinds")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header

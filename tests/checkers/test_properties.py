@@ -2,7 +2,7 @@
 
 import pytest
 
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.history.op import Header
 from sunder.history.text import parse
 

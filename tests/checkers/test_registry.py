@@ -9,7 +9,8 @@ import pytest
 
 import sunder
 from sunder.checkers.obligations import decide
-from sunder.checkers.registry import CHECKERS, check_all
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History, Malformed

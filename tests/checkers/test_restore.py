@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op

@@ -9,7 +9,7 @@ from two_paths import kernels_judge_every_history
 
 from examples import MANY
 from sunder.checkers.registers.linearizability import Linearizability
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history import journal as files
 from sunder.history.history import History

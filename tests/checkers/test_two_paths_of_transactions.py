@@ -11,7 +11,7 @@ from two_paths import kernels_judge_every_history
 
 from sunder.checkers import isolation_levels as levels
 from sunder.checkers.isolation_levels import LEVELS
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.checkers.transactions import arbitration
 from sunder.checkers.transactions.selection import select
 from sunder.checkers.verdict import Valid

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import CONTEXT_MAX, OPERATIONS_MAX, Anomaly, Edge, anomaly
 from sunder.checkers.witness.explanation import EDGE_MEANING, witness_lines
 from sunder.history.history import History

@@ -100,7 +100,7 @@ def test_a_part_keeps_indexes_and_observations() -> None:
 
 def test_generated_journals_are_correct_unless_a_fault_is_requested() -> None:
     from sunder.checkers.obligations import decide
-    from sunder.checkers.registry import check_all
+    from sunder.checkers.running import check_all
 
     right = check_all(files.read_journal(journal(1_000, keys=10)))
     assert decide((), right).verdict == "valid", right

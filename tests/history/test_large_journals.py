@@ -19,7 +19,7 @@ from test_columns import agrees
 from tiny_histories import element_histories, register_histories, single_value_histories
 
 from examples import FEW
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.history import compiled, journal, shape
 from sunder.history.columns import Columns
 from sunder.history.compiled import NoColumns

@@ -24,11 +24,13 @@ from sunder.harness.campaign.outcomes import exports, message, summary, webhook
 from sunder.harness.campaign.repository import BuildFailed, Repository, find_repository
 from sunder.harness.campaign.versions import Releases, parse_releases
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
-from sunder.harness.cli.settings_options import with_user_settings
+from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
-from sunder.harness.config.configuration import BY_KEY
+from sunder.harness.config.configuration import list_options
+from sunder.harness.config.objects import list_own_options
+from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.environment import revision
@@ -43,7 +45,7 @@ PAGE_SHARE = 0.02
 every PAGE_SECONDS."""
 
 
-@click.command()
+@click.command(cls=WithSettings, takes=is_users_choice)
 @click.argument("file", type=FILE, metavar="[FILE]", required=False)
 @option(
     "--system", "test this database with all its workloads, faults and settings, instead of a FILE", "NAME"
@@ -74,7 +76,6 @@ every PAGE_SECONDS."""
 )
 @option("--plant", "plant this known bug in the built-in store, to see what a red night looks like", "BUG")
 @option("--resume", "continue the last night where it stopped")
-@with_user_settings
 @option("--dry-run", "list the jobs and run nothing")
 def campaign(
     file: Path | None,
@@ -153,7 +154,7 @@ def campaign(
         "--versions": versions,
         "--since": since,
         "--plant": plant,
-        **{f"--{BY_KEY[key].name}": value for key, value in own.items()},
+        **{f"--{list_options()[key].name}": value for key, value in own.items()},
     }
     flags = [word for option, value in options.items() if value is not None for word in (option, value)]
     resuming = shlex.join(
@@ -205,7 +206,9 @@ def find_own_repository(file: Path, plugin_names: Sequence[str], own: Mapping[st
     if not (command := config.read_header(file).build):
         return None
     releases = re.findall(r"(?:^|,)release=([^,]+)", own["options"] or "")
-    code = [*plugin_names, *map(str, plugins.files()), own["compose"], own["manifest"], *releases]
+    of_worlds = (o for world in WORLDS.values() for o in list_own_options(world).values())
+    files = [own.get(o.key) for o in of_worlds if o.metavar == "FILE"]
+    code = [*plugin_names, *map(str, plugins.files()), own["compose"], *files, *releases]
     return find_repository(file, command, filter(None, code))
 
 

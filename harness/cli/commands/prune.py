@@ -6,12 +6,12 @@ from pathlib import Path
 import click
 from rich.filesize import decimal as file_size
 
+from sunder.harness.campaign import old_runs
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.results import run_folder, wording
 from sunder.harness.results.recording import discard_folder
-from sunder.harness.web import old_runs
 from sunder.harness.worlds import leftovers
 
 

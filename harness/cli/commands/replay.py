@@ -11,7 +11,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.config import seeds_of
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, count_option, option, with_json, with_plugins
-from sunder.harness.cli.settings_options import with_user_settings
+from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.config.registry import find_world
@@ -26,11 +26,10 @@ from sunder.harness.results.next_steps import next_commands
 from sunder.nemeses.schedule import encode_schedule
 
 
-@click.command()
+@click.command(cls=WithSettings, takes=is_users_choice)
 @click.argument("path", type=FILE, metavar="RUN")
 @with_plugins
 @option("--world", "replay in another world: sim, docker, ssh or vm", "NAME")
-@with_user_settings
 @count_option(
     "--times", "number of attempts; in the simulator, each further attempt gets another seed", default=1
 )

@@ -17,14 +17,14 @@ import click
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.options import option, with_json, with_plugins
-from sunder.harness.cli.settings_options import with_settings
+from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
-from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import DATABASES, find_world
+from sunder.harness.config.objects import list_own_options, make_test
+from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import declaration
@@ -48,20 +48,24 @@ GROUPS = {
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max",
     "Clients": "time recovery_time rate concurrency keys",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
-    "Kubernetes": "kubernetes manifest context namespace service operator helper_image",
     "Results": "seed runs as_json dry_run config names helps",
 }
-"""The order of the options in `sunder run --help`."""
+"""The order of the options in `sunder run --help`. Those that worlds declare follow."""
 
 
-class Run(click.Command):
+class Run(WithSettings):
     """Shows the options in groups. With --system, also shows the options of that database."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        known = {p.name: p for p in self.params if isinstance(p, click.Option)}
-        for title, names in GROUPS.items():
-            with formatter.section(title):
-                formatter.write_dl([_row(known[name], ctx) for name in names.split()])
+        known = {p.name: p for p in self.get_params(ctx) if isinstance(p, click.Option)}
+        own = {
+            f"--world {name}": [o.key for o in list_own_options(world).values()]
+            for name, world in WORLDS.items()
+        }
+        for title, names in ({title: names.split() for title, names in GROUPS.items()} | own).items():
+            if names:
+                with formatter.section(title):
+                    formatter.write_dl([_row(known[name], ctx) for name in names])
         if (system := ctx.params.get("system")) is not None:
             configuration.must_exist("system", system)
             rows = [
@@ -79,7 +83,6 @@ def _row(option: click.Option, context: click.Context) -> tuple[str, str]:
 
 
 @click.command(cls=Run, add_help_option=False)
-@with_settings(configuration.OPTIONS)
 @with_plugins
 @option(
     "--client",

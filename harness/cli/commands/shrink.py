@@ -1,18 +1,14 @@
 """`sunder shrink`: reduces a failing run to the events that cause the failure, and writes a regression test."""
 
-from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 
-from sunder.checkers.api.cases import CASE, Case
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_plugins
-from sunder.harness.cli.settings_options import with_user_settings
+from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import find_world
@@ -24,10 +20,11 @@ from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.harness.results.wording import count
-from sunder.nemeses.schedule import TimedFault, TimedOp
+from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
+from sunder.workloads import find_workload
 
 
-@click.command()
+@click.command(cls=WithSettings, takes=is_users_choice)
 @click.argument("path", type=FILE, metavar="RUN")
 @with_plugins
 @option("--anomaly", "anomaly that must remain: checker or checker/kind  [default: the worst]", "NAME")
@@ -37,7 +34,6 @@ from sunder.nemeses.schedule import TimedFault, TimedOp
     "shrink in this world  [default: the simulator, or the run's own world if the simulator does not show the failure]",
     "NAME",
 )
-@with_user_settings
 @option(
     "--budget", "time limit; a search that stops early may leave unnecessary events", "DURATION", default="5m"
 )
@@ -92,7 +88,7 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
     )
     instead = {id(n.event): n.instead for n in shrunk.needed}
     for event in sorted(left, key=lambda e: (e.time, e.order)):
-        screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule.nodes)}")
+        screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
     for name, value in read_tuning(shrunk.schedule).items():
@@ -122,12 +118,8 @@ def conclude(source: inputs.Input, settings: Settings, shrunk: Shrunk, emit: Pat
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
 
 
-def words(event: TimedOp | TimedFault, nodes: Sequence[str]) -> str:
+def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
     """Describes an operation or fault of a schedule in words."""
-    if isinstance(event, TimedOp) and event.f == CASE:
-        with suppress(msgspec.ValidationError):  # a user's own workload may have an operation with this name
-            return f"client {event.thread}: {msgspec.convert(event.value, Case, str_keys=True)}"
     if isinstance(event, TimedOp):
-        parts = (event.f, event.key, event.value)
-        return f"client {event.thread}: {' '.join(str(part) for part in parts if part is not None)}"
-    return describe_fault(event.fault, nodes)[1]
+        return f"client {event.thread}: {find_workload(schedule.workload).format_operation(event.f, event.key, event.value)}"
+    return describe_fault(event.fault, schedule.nodes)[1]

@@ -6,23 +6,27 @@ from typing import Any
 import click
 
 from sunder.harness.cli.options import count_option
-from sunder.harness.cli.settings_options import with_settings
+from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
+from sunder.harness.config.settings import Settings
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.world import World
 from sunder.harness.results.wording import count
 
-PLACES = ("compose", "roles", "containers", "kubernetes", "manifest", "context", "namespace", "options")
-"""The settings that say where the database runs, and its options."""
+PLACES = ("compose", "roles", "containers", "options")
+"""The settings that say where the database runs, and its options. The options of worlds are added."""
 
 
-@click.command("try")
+@click.command(
+    "try",
+    cls=WithSettings,
+    takes=lambda each: each.key in PLACES or each.field not in Settings.__struct_fields__,
+)
 @click.argument("file")
-@with_settings([each for each in configuration.OPTIONS if each.key in PLACES])
 @count_option("--nodes", "number of nodes", default=3)
 def try_(file: str, **flags: Any) -> int:
     """Check a database of your own and its client.

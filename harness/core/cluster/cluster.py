@@ -8,31 +8,26 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from sunder.checkers.guarantees import ApiGuarantee
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, Node, has_leader, has_method
-from sunder.harness.core.cluster.caller import Caller, CaseRun
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Deployment, Releases, Replication
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import NodeControl, RunningWorld
 from sunder.history.op import READER
-from sunder.workloads import API
+from sunder.workloads import find_workload
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.several import parts_of
 
@@ -83,10 +78,10 @@ class Cluster:
         self.formation = Formation(self)
         self.membership = Members(self)
         self.streams = Streams()
-        self.cases: dict[str, tuple[CaseRun, str]] = {}
-        """The cases of the workload `api` that got answers, each with the node of its client."""
+        self.stash: dict[Any, Any] = {}
+        """What the parts of a plugin share during the run. A class of the plugin makes a good key."""
         self.assertions: dict[str, list[tuple[str, int, int]]] = {}
-        """What the commands of a test template have reported in each container, as in `Output.assertions`."""
+        """What the commands of a workload have reported in each container, as in `Output.assertions`."""
         self._drained: dict[Any, list[Any]] = {}
         self.understood = set[str]()
         """The methods of the client that have returned a correct answer."""
@@ -159,8 +154,8 @@ class Cluster:
         """Returns the node to which a process belongs, and the function that chooses the node for each of its requests."""
         test, share = self.test, self.client.follow_leader
         find: Callable[[str], Node] = self.node
-        if workload == API.name and share != "none":
-            share = "all"  # other nodes refuse writes, and their reads may be stale
+        if share != "none" and find_workload(workload).needs_leader:
+            share = "all"
         elif process.startswith(f"{READER}-"):
             share = "none"
         elif test.world.has_service:
@@ -195,15 +190,6 @@ class Cluster:
         has_streams = workload == "watch" and has_method(self.client, "stream")
         watcher = self.streams.get_watcher(number, node, connect) if has_streams else None
         return connect(number=first + number, watcher=watcher)
-
-    def open_caller(self, node: str, process: str) -> Caller:
-        """Returns the connection of a process in the workload `api`, which uses several nodes."""
-        return Caller(self, node, lambda node, lane: self.open_connection(API.name, node, process, lane))
-
-    @cached_property
-    def api_guarantee(self) -> ApiGuarantee:
-        declared = Checks.of(self.database).guarantees_by_checker(API).get("api")
-        return msgspec.convert(declared if isinstance(declared, dict) else {}, ApiGuarantee)
 
     def connection_to(
         self, choose: Callable[[Node | None], Node | None], workload: str = ""

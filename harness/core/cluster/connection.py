@@ -18,7 +18,7 @@ from typing import Any, cast
 from sunder.checkers.health.digests import Digest
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.client import METHODS, NUMBERS, STREAMS, Client, Node, describe, takes
+from sunder.harness.core.client import NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.answers import (
     WrongAnswer,
@@ -30,14 +30,8 @@ from sunder.harness.core.cluster.streams import Watcher
 from sunder.harness.core.properties import Property, Violated
 from sunder.harness.core.transport import Transport
 from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
-from sunder.workloads.connection import Compacted, Definite, Delivery, Indefinite, Siblings, Value
-
-EMPTY_AT_FIRST = frozenset(
-    {"register", "set", "cas-register", "counter", "append", "wr", "long-fork", "watch"}
-)
-"""Workloads that need new keys in each run. With the old keys, their checkers would report values from earlier runs as
-errors."""
-
+from sunder.workloads import find_workload
+from sunder.workloads.connection import METHODS, Compacted, Definite, Delivery, Indefinite, Siblings, Value
 
 NO_LEADER = f"{NO_CONNECTION}: no node says that it leads"
 
@@ -93,7 +87,7 @@ class DriverConnection:
         self._transport: Transport | None = None
         self._drained = {} if drained is None else drained
         self._understood = set[str]() if understood is None else understood
-        self._suffix = suffix if workload in EMPTY_AT_FIRST or workload in MODELS else ""
+        self._suffix = suffix if find_workload(workload).empty_at_first else ""
         self._number = next(NUMBERS) if number is None else number
         self._watcher = watcher
         self._reached: dict[str, int] = {}

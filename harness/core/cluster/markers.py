@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.api.operations import is_operation
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.marks import is_operation
 from sunder.workloads.several import parts_of
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.core.client import METHODS, Client, describe
+from sunder.harness.core.client import Client, describe
 from sunder.history.generator import (
     MS,
     SECOND,
@@ -21,6 +21,7 @@ from sunder.history.generator import (
     draws,
     sequence,
 )
+from sunder.workloads.connection import METHODS
 from sunder.workloads.workload import Options, Workload
 
 SAMPLE = 200

@@ -8,6 +8,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+OPERATOR = "operator"
+"""The name of the log of the database's operator, if an orchestrator runs the nodes."""
+
 _SIMULATED = re.compile(r"^\s*([+-]?\d{1,9}\.\d+)\s+")
 _REAL = re.compile(
     r"""(?P<before>\{.{0,80}?"|(?:[A-Z]+\ +)?(?:\[[^]]{0,80}]\ +)?)  # JSON, or perhaps the level and the thread

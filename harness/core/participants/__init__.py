@@ -1,12 +1,17 @@
-"""The participants that ship with sunder (core/participant.py). Each of them decides whether a run needs it."""
+"""The participants that any run may have (core/participant.py). Each of them decides whether a run needs it."""
 
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.participants.audits import Audits
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.participants.formation import FormationProof
 from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.participants.preload import Preload
 from sunder.harness.core.participants.restores import Restores
-from sunder.harness.core.participants.serial_runs import SerialRuns
-from sunder.harness.core.participants.template import Template
+from sunder.workloads.several import parts_of
+from sunder.workloads.workload import Workload
 
-PARTICIPANTS = (Preload, NewKeyProof, Digests, SerialRuns, Template, Audits, Restores, FormationProof)
+
+def list_participants(workload: Workload) -> list[type[Participant]]:
+    """Returns these participants and those of the workload, in the order in which they act."""
+    own = [kind for part in parts_of(workload) for kind in part.list_participants()]
+    return [Preload, NewKeyProof, Digests, *own, Audits, Restores, FormationProof]

@@ -4,7 +4,7 @@ import sys
 
 from sunder.harness.core.client import has_method
 from sunder.harness.core.test import Test
-from sunder.workloads import API, BUILT_IN_WORKLOADS, TEMPLATE, WATCH
+from sunder.workloads import BUILT_IN_WORKLOADS, WATCH
 from sunder.workloads.several import parts_of
 
 RATE_MIN = 2_000
@@ -47,8 +47,7 @@ def find_obstacle(test: Test) -> str:
         f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
         "another process cannot import the client": not is_importable,
         f"the workload {test.workload.name} needs sunder's own process": any(
-            part in (API, TEMPLATE)
-            or part not in BUILT_IN_WORKLOADS
+            part not in BUILT_IN_WORKLOADS
             or (part is WATCH and has_method(client, "stream"))
             or ("balances" in part.operations and test.keys > KEYS_MAX)
             for part in parts

@@ -6,12 +6,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.harness.core.api.arguments import earlier
-from sunder.harness.core.api.operations import operation
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
+from sunder.workloads.marks import earlier, operation
 
 TIMEOUT_NS = 2_000_000_000
 """It is longer than the coordinator's timeout, so that clients still receive the coordinator's error."""

@@ -17,7 +17,7 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.guarantees import Checks, describe_api
+from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import (
     Choices,
     Deployment,
@@ -98,11 +98,8 @@ class DynamoChecks(Checks):
     def guarantees_by_checker(self, workload: Workload) -> dict[str, Any]:
         o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
         if workload.name == "api":
-            return (
-                {"api": describe_api(self.database)}
-                if o.mode == "siblings" and families <= KEEP_DISKS
-                else {}
-            )
+            holds = o.mode == "siblings" and families <= KEEP_DISKS
+            return (holds and workload.declare(self.database, "linearizable")) or {}
         guaranteed: dict[str, Any] = {}
         if o.mode == "siblings":
             guaranteed |= {

@@ -14,15 +14,7 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step
-from sunder.harness.results.report import (
-    agreement,
-    api,
-    client_operations,
-    costs,
-    progress,
-    sections,
-    selection,
-)
+from sunder.harness.results.report import agreement, client_operations, costs, progress, sections, selection
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
@@ -80,6 +72,7 @@ def render(
     run = RunData(history, [a for _, a in shown])
     began = environment.get("began_ns")
     lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
+    own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
     parts = {
         "Witness": sections.witnesses(run, shown),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
@@ -94,7 +87,7 @@ def render(
             ),
             run.shown_faults,
         ),
-        "API": api.describe_api(verdicts),
+        **{title: titled_section(title, "", content) for title, content in own if content},
         "Obligations": sections.obligations(result.obligations),
         "Checkers": sections.checkers(verdicts),
         "Setup": sections.setup(history.header, environment),

@@ -14,6 +14,7 @@ from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.common import yaml_text
+from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Logs
 from sunder.harness.results.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
@@ -31,7 +32,6 @@ from sunder.harness.results.report.parts import (
 )
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.wording import count, cut, duration, items, mapping, seconds
-from sunder.harness.worlds.kubernetes import EVENT, OPERATOR
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
 
@@ -162,7 +162,8 @@ def moment(run: RunData, anomaly: Anomaly, logs: Logs, position: int) -> Markup:
         return Markup()
     most = LOG_LINES_MAX if position < ANOMALIES_SHOWN else LOG_LINES_MAX // 8
     lines = _logs(logs, run.window(anomaly), run.witness(anomaly), run.text(anomaly), most)
-    return join(_replicas(run, anomaly), *lines)
+    manager = find_world(run.history.header.world).orchestrator
+    return join(_replicas(run, anomaly), *lines, *_meanwhile(logs, run.witness(anomaly), manager))
 
 
 def _replicas(run: RunData, anomaly: Anomaly) -> Markup:
@@ -228,9 +229,6 @@ def _logs(
             notes.append("times are accurate to about half a second, because each node has its own clock")
         found.append(heading("Node logs", "; ".join(notes)))
         found.append(_log_list(line for _, line in sorted(rows, key=lambda row: row[0])))
-    if meanwhile := _meanwhile(logs, operations):
-        found.append(heading("What Kubernetes did meanwhile", "repeated messages appear once"))
-        found.append(_log_list(meanwhile))
     if logs.untimed:
         hint = "these lines have no readable timestamps, so they may not be from the time of the anomaly"
         found.append(heading("Last log lines", hint))
@@ -238,18 +236,25 @@ def _logs(
     return found
 
 
-def _meanwhile(logs: Logs, operations: Sequence[Operation]) -> list[Markup]:
-    """Returns the events in the cluster, and the operator's messages, between the first and the last operation of a witness.
+def _meanwhile(logs: Logs, operations: Sequence[Operation], orchestrator: str) -> list[Markup]:
+    """Shows the events in the cluster, and the operator's messages, between the first and the last operation of a witness.
 
-    Returns only the first MEANWHILE_MAX of them, because the earliest ones are the most useful. Repeated messages
+    Shows only the first MEANWHILE_MAX of them, because the earliest ones are the most useful. Repeated messages
     appear once.
     """
     times = [t for o in operations for t in (o.invoke.time, o.end_ns)]
     shown: dict[tuple[str, str], int] = {}
     for line in logs.between(min(times, default=0), max(times, default=0)):
-        if line.node == OPERATOR or line.text.startswith(EVENT):
+        if orchestrator and (
+            line.node == log_lines.OPERATOR or line.text.startswith(f"{orchestrator.lower()}: ")
+        ):
             shown.setdefault((line.node, log_lines.message(line.text)), line.at_ns)
-    return [_log_line(at_ns, node, text) for (node, text), at_ns in shown.items()][:MEANWHILE_MAX]
+    lines = [_log_line(at_ns, node, text) for (node, text), at_ns in shown.items()][:MEANWHILE_MAX]
+    return (
+        [heading(f"What {orchestrator} did meanwhile", "repeated messages appear once"), _log_list(lines)]
+        if lines
+        else []
+    )
 
 
 def _log_list(lines: Iterable[Markup]) -> Markup:

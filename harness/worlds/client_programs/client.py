@@ -15,14 +15,14 @@ from typing import Any, ClassVar
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
-from sunder.harness.core.api.arguments import earlier
-from sunder.harness.core.api.operations import operation as api_operation
 from sunder.harness.core.client import Client
 from sunder.harness.core.maintenance import maintenance
 from sunder.harness.core.properties import always, sometimes
 from sunder.harness.worlds.client_programs import local, protocol
 from sunder.harness.worlds.client_programs.protocol import ARGUMENTS, PAGE, Earlier, Hello, Operation
 from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
+from sunder.workloads.marks import earlier
+from sunder.workloads.marks import operation as api_operation
 
 RESERVED = ("id", "f", "hold_seconds", "self")
 """The names that no argument may have."""

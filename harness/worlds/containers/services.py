@@ -15,7 +15,6 @@ from typing import Any
 import docker.errors
 
 from sunder.harness.common import limits
-from sunder.harness.core.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Outcome
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     COPY_S,
@@ -28,6 +27,7 @@ from sunder.harness.worlds.containers.node import SDK_FILE, read_lines
 from sunder.harness.worlds.nodes.node import TREE
 from sunder.harness.worlds.nodes.program import SDK_OUTPUT
 from sunder.harness.worlds.nodes.provider import archive
+from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Outcome
 
 VOLUME = str(PurePosixPath(OUTPUT).parent)
 """The place of a volume that each container gets, because its own files may be read-only."""
@@ -70,7 +70,7 @@ def pack_volume() -> bytes:
 
 @dataclass(eq=False)
 class ContainerService:
-    """Implements sunder.harness.core.services.Service."""
+    """Implements sunder.harness.worlds.services.Service."""
 
     name: str
     container: str

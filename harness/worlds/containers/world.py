@@ -20,7 +20,6 @@ from sunder.harness.core.world import Check, Diagnosis, Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.nodes.world import RealWorld
-from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.containers.compose import Project
@@ -115,7 +114,7 @@ class ContainerWorld(RealWorld):
             return ForeignContainers(test.nodes, tools, folder, running=running, **options)
         options |= {
             "start_seconds": Timing.of(database).start_seconds,
-            "has_template": test.workload.name == TEMPLATE.name,
+            "has_template": not test.workload.has_clients,
         }
         return ComposeContainers(self.read_project(database), roles, tools, folder, **options)
 

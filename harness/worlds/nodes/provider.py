@@ -13,10 +13,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
-from sunder.harness.core.services import Service
 from sunder.harness.core.world import Support
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
+from sunder.harness.worlds.services import Service
 
 T = TypeVar("T")
 

@@ -22,7 +22,6 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
-from sunder.harness.core.services import Service
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import (
     DatabaseFault,
@@ -49,6 +48,7 @@ from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.standbys import await_life
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.harness.worlds.processes import Processes, restart, states
+from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.history.generator import NEVER

@@ -18,7 +18,6 @@ from sunder.harness.core.test import Test
 from sunder.harness.core.workers.placement import needs_processes
 from sunder.harness.core.world import World
 from sunder.harness.judging import run_files
-from sunder.workloads import TEMPLATE
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.node import RunningNode
@@ -109,7 +108,7 @@ class RealWorld(World):
             yield "faults at points put breakpoints into the program, so sunder must start the nodes itself: leave out point"
         if "client" in test.families and not (self.moves_controller or processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
-        if not database.port and test.workload.name != TEMPLATE.name:
+        if not database.port and test.workload.has_clients:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"
         if self.nodes < Deployment.of(database).nodes_min and self.starts_programs(database):
             yield f"{name} needs at least {Deployment.of(database).nodes_min} nodes: add --nodes {Deployment.of(database).nodes_min}"

@@ -25,8 +25,9 @@ from commands import ROOT, printed, refused
 
 from sunder.__main__ import interrupt_again
 from sunder.harness.cli.commands import run
-from sunder.harness.cli.main import COMMANDS, call, commands
+from sunder.harness.cli.main import call, commands
 from sunder.harness.common import screen
+from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs.apply import Variant
@@ -213,7 +214,7 @@ def test_every_command_has_help_with_an_example(name: str) -> None:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_the_list_of_commands_has_the_first_sentence_of_each_help(name: str) -> None:
-    assert (commands()[name].help or "").split("\n")[0] == COMMANDS[name][1]
+    assert (commands()[name].help or "").split("\n")[0] == COMMANDS.read_summary(name)
 
 
 def test_check_judges_every_path_and_exits_with_the_worst() -> None:

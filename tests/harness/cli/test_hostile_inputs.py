@@ -16,9 +16,10 @@ import pytest
 from commands import command, refused
 from many_runs import one
 
+from sunder.harness.campaign.index import Index
 from sunder.harness.cli.main import call
 from sunder.harness.judging.resource_limits import at_most
-from sunder.harness.web.site import Index, Site
+from sunder.harness.plugins.serve.site import Site
 from sunder.history.op import NEMESIS, Header, Op
 
 READ, OK = (

@@ -16,7 +16,7 @@ import sunder
 from sunder.harness.campaign import config
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.configuration import BY_KEY, OPTIONS, only_by_user, own_settings, resolve
+from sunder.harness.config.configuration import list_options, only_by_user, own_settings, resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import declaration
@@ -45,10 +45,10 @@ EVIL: dict[str, Any] = {
 
 
 def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
-    own = {o.key for o in OPTIONS if not o.by_file}
+    own = {o.key for o in list_options().values() if not o.by_file}
     own |= {"options" for o in declaration.list_options(DATABASES["dynamo"]).values() if not o.by_file}
     assert own == EVIL.keys() - {"faults"}, "add a value for the new setting to EVIL"
-    texts = {o.name for o in OPTIONS if o.by_file and o.form.metavar == "FILE"}
+    texts = {o.name for o in list_options().values() if o.by_file and o.form.metavar == "FILE"}
     assert not texts
 
 
@@ -57,7 +57,7 @@ def test_a_settings_file_cannot_choose_it(key: str) -> None:
     file = {"world": "ssh" if key == "hosts" else "docker", key: EVIL[key]}
     with pytest.raises(
         UsageError,
-        match=f"evil.yaml cannot set .* because the file may come from .* add --{BY_KEY[key].name}",
+        match=f"evil.yaml cannot set .* because the file may come from .* add --{list_options()[key].name}",
     ):
         resolve({}, {}, file, file_name="evil.yaml")
     if key in ("hosts", "runs"):

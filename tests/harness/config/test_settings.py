@@ -12,8 +12,10 @@ from sunder.harness.cli.commands.run import run
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
-from sunder.harness.config.configuration import OPTIONS, resolve
+from sunder.harness.config.configuration import list_options, resolve
+from sunder.harness.config.objects import world_settings
 from sunder.harness.config.presets import PRESETS
+from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.workloads import WORKLOADS
 
@@ -30,7 +32,8 @@ def test_without_settings_the_defaults_apply() -> None:
 
 def test_every_field_is_an_option_and_every_option_is_a_field() -> None:
     fields = {f.name for f in msgspec.structs.fields(Settings)}
-    assert {o.field for o in OPTIONS} == fields - {"withheld"}
+    own = {key for world in WORLDS.values() for key in world_settings(world)}
+    assert {o.field for o in list_options().values()} == fields - {"withheld", "of_world"} | own
 
 
 def test_flags_have_priority_over_the_environment_files_and_presets() -> None:
@@ -187,7 +190,9 @@ def test_the_default_faults_fit_the_world() -> None:
 def test_settings_can_be_read_back_from_files_and_flags(flags: dict[str, Any]) -> None:
     settings = resolve(flags)
     content = msgspec.json.decode(msgspec.json.encode(configuration.encode_settings(settings)))
-    repeated = {name: value for name, value in flags.items() if not configuration.BY_KEY[name].by_file}
+    repeated = {
+        name: value for name, value in flags.items() if not configuration.list_options()[name].by_file
+    }
     assert resolve(repeated, file=content) == settings
     assert _by_flags(configuration.flags(settings)) == settings
 
@@ -195,7 +200,7 @@ def test_settings_can_be_read_back_from_files_and_flags(flags: dict[str, Any]) -
 def _by_flags(words: list[str]) -> Settings:
     """Parses flags like the command line."""
     context = run.make_context("run", list(words))
-    said = {k: v for k, v in context.params.items() if v is not None and k in configuration.BY_KEY}
+    said = {k: v for k, v in context.params.items() if v is not None and k in configuration.list_options()}
     return resolve(said)
 
 

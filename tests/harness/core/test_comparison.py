@@ -12,7 +12,7 @@ from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.cluster.connection import DriverConnection

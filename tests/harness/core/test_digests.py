@@ -10,7 +10,7 @@ from building import make_test, open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.harness.core import guarantees
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.session import open_session

@@ -16,7 +16,7 @@ from test_max_rate import Register, serving  # noqa: F401  # pyright: ignore[rep
 from test_windows import SIMULATED, Losing, LosingLate, _short_windows, run  # noqa: F401  # pyright: ignore
 
 import sunder
-from sunder.checkers import registry
+from sunder.checkers import running
 from sunder.checkers.verdict import OverBudget, Verdict
 from sunder.harness.core.participants import audits
 from sunder.harness.judging import histories, outline, run_files
@@ -96,7 +96,7 @@ def test_an_outage_has_its_full_length_although_the_outline_drops_operations(wai
     assert found.valid == "invalid"
     assert (
         found.evidence["down_seconds"]
-        == registry.run_checker("outages", read_journal(PATH)).evidence["down_seconds"]
+        == running.run_checker("outages", read_journal(PATH)).evidence["down_seconds"]
     )
 
 

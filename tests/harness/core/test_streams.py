@@ -13,7 +13,7 @@ from building import open_cluster, run_load
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.registry import run_checker
+from sunder.checkers.running import run_checker
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.session import open_session

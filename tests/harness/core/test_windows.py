@@ -20,7 +20,7 @@ from test_max_rate import Loopback, Register, serving  # noqa: F401  # pyright: 
 from waiting import wait_for
 
 import sunder
-from sunder.checkers import registry
+from sunder.checkers import running
 from sunder.harness.core import following, keys
 from sunder.harness.core.execution import run as run_test
 from sunder.harness.core.progress import Progress
@@ -183,7 +183,7 @@ def test_the_outline_has_the_counts_and_outages_of_the_whole_history(monkeypatch
     assert result.verdict == "valid" and len(result.history.client) < len(whole.client) / 3
     sampled = {each.checker: each.evidence for each in result.checks}
     clients = whole.with_events(each for each in whole.events if not str(each.process).startswith("auditor"))
-    exact = {each.checker: each.evidence for each in registry.check_all(clients, ["availability", "outages"])}
+    exact = {each.checker: each.evidence for each in running.check_all(clients, ["availability", "outages"])}
     assert sampled["availability"]["phases"] == exact["availability"]["phases"]
     assert sampled["outages"]["down_seconds"] == exact["outages"]["down_seconds"]
     assert max(exact["outages"]["down_seconds"].values()) > 1

@@ -6,8 +6,8 @@ from containers import node_image
 import sunder
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.core.api.operations import find_signatures
-from sunder.workloads.api import draw_serial_case
+from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.harness.plugins.api.signatures import find_signatures
 
 
 @pytest.mark.slow
@@ -15,8 +15,8 @@ def test_operations_come_from_botocore_s_description() -> None:
     botocore = pytest.importorskip("botocore.session")
     from botocore.validate import ParamValidator  # pyright: ignore
 
-    from sunder.harness.core.api.operations import build_arguments
     from sunder.harness.databases.apis.s3 import S3Api
+    from sunder.harness.plugins.api.signatures import build_arguments
     from sunder.history.generator import draws
 
     assert sunder.databases.S3Api is S3Api

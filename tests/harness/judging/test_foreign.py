@@ -15,7 +15,7 @@ from commands import TESTS, command, printed
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import exits
 from sunder.history.formats import catalog

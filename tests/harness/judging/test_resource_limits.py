@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from large import journal as large_journal
 
 from sunder.checkers import registry
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Checker, OverBudget, Valid, Verdict, conclude
 from sunder.harness.cli.main import cli
 from sunder.harness.cli.options import memory_bytes

@@ -9,9 +9,10 @@ from hypothesis import assume, given
 from register_histories import register_model_histories
 from tiny_histories import element_histories
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
-from sunder.history.formats import catalog, export
+from sunder.harness.plugins.formats import export
+from sunder.history.formats import catalog
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse

@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "checkers"))
 import transaction_runs
 from two_paths import kernels_judge_every_history
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.history.formats import catalog
 from sunder.history.formats.edn import Keyword, text_of
 from sunder.history.formats.meaning import Reading

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgspec import UNSET
 
+from sunder.harness.plugins.formats import sessions
 from sunder.history.compiled import NoColumns
 from sunder.history.formats import catalog, sessions_columns
 from sunder.history.formats.meaning import interpret
-from sunder.history.formats.tools import sessions
 from sunder.history.steps import Transactions, read_transactions
 
 PLUME = catalog.formats_by_name()["plume"]

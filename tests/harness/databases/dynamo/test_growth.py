@@ -11,7 +11,7 @@ import pytest
 
 import sunder
 from sunder.checkers.registers import version_graph
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 

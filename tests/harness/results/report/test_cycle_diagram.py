@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from sunder.checkers.registry import check_all
+from sunder.checkers.running import check_all
 from sunder.harness.results.report.charts import cycle_diagram
 from sunder.history.op import Header
 from sunder.history.text import parse

@@ -27,9 +27,9 @@ import sunder
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core import declaration, smoke_test
-from sunder.harness.core.api.operations import find_signatures
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.properties import properties_of
+from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.harness.worlds.client_programs.protocol import Answer, interpret
 from sunder.harness.worlds.containers.engine import RUN_LABEL, new_run
 from sunder.harness.worlds.containers.image import with_packages

@@ -1,0 +1,31 @@
+"""The commands of `sunder` by name. A plugin can add more."""
+
+from typing import TYPE_CHECKING
+
+from sunder.registry import Registry
+
+if TYPE_CHECKING:
+    pass
+
+_PLACES = {
+    "run": "run:run",
+    "check": "check:check",
+    "explain": "explain:explain",
+    "replay": "replay:replay",
+    "shrink": "shrink:shrink",
+    "report": "report:report",
+    "capsule": "capsule:capsule",
+    "campaign": "campaign:campaign",
+    "bugs": "bugs:bugs",
+    "new": "new:new",
+    "try": "smoke_test:try_",
+    "docs": "docs:docs",
+    "doctor": "doctor:doctor",
+    "image": "doctor:image",
+    "prune": "prune:prune",
+    "reap": "prune:reap",
+}
+
+COMMANDS = Registry["click.Command"](
+    "command", {name: f"sunder.harness.cli.commands.{place}" for name, place in _PLACES.items()}
+)

@@ -1,1 +1,0 @@
-"""The workload `api` on the side of the harness: marked methods, and their arguments."""

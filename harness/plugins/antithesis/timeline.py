@@ -1,0 +1,301 @@
+"""Runs the commands of an Antithesis test template, at the moments that their prefixes ask for.
+
+One run is what Antithesis calls a timeline. The seed chooses one template, one `first_` command, the drivers, and one
+`eventually_` or `finally_` command.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.session import Session
+from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, Ended
+from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Service, list_services
+from sunder.history.generator import MS, NEVER, Context, Generator, Pending, Step
+from sunder.history.op import NEMESIS, TEST_COMMAND, Op
+
+T = TypeVar("T")
+
+TEMPLATES = "/opt/antithesis/test/v1"
+
+PARALLEL, SERIAL, SINGLETON, ANYTIME = DRIVERS
+EVENTUALLY, FINALLY = LAST
+
+LOOK_S = 0.5
+"""The time between two looks at the files that commands write, and between two `anytime_` commands."""
+
+LINES_MAX, LINE_MAX = 12, 300
+"""How much of a failed command's output the history keeps. The run folder has more."""
+
+
+class Command(NamedTuple):
+    name: str
+    path: str
+    service: Service
+
+
+class Template(Participant):
+    """The commands of one run."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._commands: list[Command] = []
+        self._last: Command | None = None
+        self._slots = max(2, session.test.concurrency)
+        self._free = [*range(self._slots)]
+        """The numbers of the processes that run no command."""
+        self._running: dict[asyncio.Task[None], Command] = {}
+        self._numbers = count()
+        self._interrupted = ""
+        """A command that did not reach its own end."""
+        self._is_stopping = False
+        self._background: list[asyncio.Task[None]] = []
+        self._read: dict[tuple[str, str], tuple[int, int]] = {}
+        """For each service and file: how many lines have been read, and when."""
+        self.end_ns = NEVER
+        """The planned end of the drivers. A quiet period at this time, or later, ends the faults."""
+        self._quiet_until_ns = 0
+        self._healing = asyncio.Lock()
+
+    async def set_up(self) -> None:
+        """Finds the commands, and runs a `first_` command. Raises UsageError if there is no template."""
+        self._commands = await self._choose_template()
+        self._last = self._choose(self._select(*LAST), "last")
+        self._background.append(self._session.world.spawn(self._watch(), name="template-files"))
+        if first := self._choose(self._select("first_"), "first"):
+            await self._await_commands([self._start(first)], self._limit_s)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Starts drivers during this block, and at least until the run's time is over."""
+        world = self._session.world
+        self.end_ns = world.now_ns() + self._session.test.time_ns
+        starting = [world.spawn(each, name="template") for each in (self._drive(), self._check_anytime())]
+        try:
+            yield
+            await world.sleep(max(0, self.end_ns - world.now_ns()))
+        finally:
+            await _cancel(starting)
+        async with self._healing:  # the heal of a quiet period must end before the run's own heal begins
+            pass
+
+    async def wind_down(self) -> None:
+        """Waits for the running commands, and kills those that take too long. An `eventually_` command waits less."""
+        is_patient = not (self._last and self._last.name.startswith(EVENTUALLY))
+        limit_s = self._limit_s if is_patient else self._session.test.recovery_time_seconds
+        await self._await_commands([*self._running], limit_s)
+
+    async def finish(self) -> None:
+        """Runs the final check, and collects the remaining assertions."""
+        last = self._last
+        if last and last.name.startswith(FINALLY) and self._interrupted:
+            if (other := self._choose(self._select(EVENTUALLY), "last")) is None:
+                why = f"{last.name} may run only if all commands have finished, but {self._interrupted} was killed"
+                self._session.recorder.observe("skipped-command", why)
+            last = other
+        if last:
+            await self._await_commands([self._start(last)], self._limit_s)
+        await _cancel(self._background)
+        for service in list_services(self._session.world):
+            for file in (SHARED_OUTPUT, OWN_OUTPUT):
+                await self._collect(service, file)
+
+    # Choices
+
+    @property
+    def _limit_s(self) -> float:
+        return getattr(self._session.database, "command_seconds", math.inf)
+
+    async def _choose_template(self) -> list[Command]:
+        found: dict[str, list[Command]] = {}
+        for service in list_services(self._session.world):
+            for template in await service.list_folder(TEMPLATES):
+                for name in await service.list_folder(f"{TEMPLATES}/{template}"):
+                    found.setdefault(template, []).append(
+                        Command(name, f"{TEMPLATES}/{template}/{name}", service)
+                    )
+        names = sorted(name for name in found if any(each.name.startswith(DRIVERS) for each in found[name]))
+        if not names:
+            raise UsageError(
+                f"no container has a test template: add a command such as {TEMPLATES}/NAME/{PARALLEL}write to an image"
+            )
+        name = getattr(self._session.database, "template", "") or self._choose(names, "name") or ""
+        if name not in names:
+            raise refuse_unknown("template", name, names)
+        return found[name]
+
+    def _select(self, *prefixes: str) -> list[Command]:
+        return [each for each in self._commands if each.name.startswith(prefixes)]
+
+    def _choose(self, choices: Sequence[T], *purpose: str | int) -> T | None:
+        return choices[self._session.draw("template", *purpose) % len(choices)] if choices else None
+
+    async def _drive(self) -> None:
+        """Starts one singleton, or parallel and serial drivers without end."""
+        first = self._choose(self._select(PARALLEL, SERIAL, SINGLETON), "driver")
+        if first and first.name.startswith(SINGLETON):
+            self._start(first)
+            return
+        for number in count():
+            if (command := self._choose(self._select(PARALLEL, SERIAL), "driver", number)) is None:
+                return
+            # One process stays free for `anytime_` commands.
+            await self._await_drivers(0 if command.name.startswith(SERIAL) else self._slots - 2)
+            self._start(command)
+            if command.name.startswith(SERIAL):
+                await self._await_drivers(0)
+            await asyncio.sleep(1 / self._session.test.rate)
+
+    async def _await_drivers(self, running_max: int) -> None:
+        """Waits until at most this many drivers run."""
+        while (
+            len(own := [t for t, each in self._running.items() if not each.name.startswith(ANYTIME)])
+            > running_max
+        ):
+            await asyncio.wait(own, return_when=asyncio.FIRST_COMPLETED)
+
+    async def _check_anytime(self) -> None:
+        for number in count():
+            if (command := self._choose(self._select(ANYTIME), "anytime", number)) is None:
+                return
+            await asyncio.wait([self._start(command)])
+            await asyncio.sleep(LOOK_S)
+
+    # One command
+
+    def _start(self, command: Command) -> asyncio.Task[None]:
+        task = self._session.world.spawn(self._run(command, self._free.pop(0)), name=command.name)
+        self._running[task] = command
+        return task
+
+    async def _run(self, command: Command, process: int) -> None:
+        session, service = self._session, command.service
+        node = service.name if service.name in session.world.nodes else None
+        asked = session.recorder.invoke(Op(process, "invoke", TEST_COMMAND, command.name, node=node))
+        file = f"{OUTPUT}/command-{next(self._numbers)}.jsonl"  # the SDK empties its file, so each command needs its own
+        self._read[service.name, file] = 0, asked.time
+        try:
+            outcome = await service.run(command.path, file)
+            is_stopped = self._is_stopping and bool(outcome.status)
+            status = None if is_stopped else outcome.status
+            lines = [line[:LINE_MAX] for line in outcome.output.splitlines() if line.strip()][-LINES_MAX:]
+            ended = Ended(service.name, status, tuple(lines if status else ()), is_stopped)
+            error = "sunder killed it, because its time was over" if is_stopped else outcome.problem
+            if outcome.has_started:
+                await self._collect(service, file)
+        except Exception as problem:
+            session.errors.append(f"{type(problem).__name__}: {problem}")
+            done = asked.complete_as("info", error=str(problem), harness_error=True)
+        else:
+            kind = "ok" if status == 0 else "info" if outcome.has_started else "fail"
+            meta = {
+                name: value for name, value in msgspec.to_builtins(ended).items() if value or name == "status"
+            }
+            done = asked.complete_as(kind, error=f"exit status {status}" if status else error or None, **meta)
+            if outcome.has_started and status is None:
+                self._interrupted = command.name
+        session.recorder.complete(done)
+        self._free.append(process + self._slots * (done.type == "info"))
+        self._running = {
+            task: each for task, each in self._running.items() if task is not asyncio.current_task()
+        }
+
+    async def _await_commands(self, tasks: Sequence[asyncio.Task[None]], limit_s: float) -> None:
+        """Waits for these commands, and kills them after the time limit."""
+        late = (await asyncio.wait(tasks, timeout=limit_s))[1] if tasks else set[asyncio.Task[None]]()
+        self._is_stopping = True
+        while late:
+            for service in {self._running[task].service for task in late if task in self._running}:
+                await service.kill_commands()
+            _, late = await asyncio.wait(late, timeout=LOOK_S)
+        self._is_stopping = False
+        for task in tasks:
+            task.result()
+
+    # What commands write
+
+    async def _read_new_lines(self, service: Service, file: str) -> list[tuple[str, int, int]]:
+        """Returns the new lines of a file, each with the earliest and the latest time at which it was written."""
+        now_ns = self._session.world.now_ns
+        asked_ns, lines = now_ns(), await service.read_lines(file)
+        known, since_ns = self._read.get((service.name, file), (0, 0))
+        self._read[service.name, file] = len(lines), asked_ns
+        return [(line, since_ns, now_ns()) for line in lines[known if known <= len(lines) else 0 :]]
+
+    async def _collect(self, service: Service, file: str) -> None:
+        lines = await self._read_new_lines(service, file)
+        self._session.cluster.assertions.setdefault(service.name, []).extend(lines)
+
+    async def _watch(self) -> None:
+        """Collects the assertions of shell scripts, and grants quiet periods."""
+        while True:
+            for service in dict.fromkeys(each.service for each in self._commands):
+                await self._collect(service, SHARED_OUTPUT)
+                for line, _, _ in await self._read_new_lines(service, QUIET):
+                    request, _, seconds = line.partition(" ")
+                    await self._stop_faults(float(seconds) if seconds.replace(".", "", 1).isdecimal() else 0)
+                    await service.touch(f"{QUIET}-{request}")
+            await asyncio.sleep(LOOK_S)
+
+    # Quiet periods
+
+    async def _stop_faults(self, seconds: float) -> None:
+        """Heals all faults, and holds back further ones for this long."""
+        session, earlier_ns = self._session, self._quiet_until_ns
+        async with self._healing:
+            if session.recorder.phase == "safety" and earlier_ns <= session.world.now_ns():
+                self._quiet_until_ns = NEVER
+                while session.recorder.depth(NEMESIS):
+                    await asyncio.sleep(LOOK_S / 10)
+                await session.nemesis.heal_all()
+            elif session.recorder.phase == "heal":
+                while session.recorder.phase == "heal":
+                    await asyncio.sleep(LOOK_S / 10)
+            self._quiet_until_ns = max(earlier_ns, session.world.now_ns() + int(seconds * 1e9))
+
+    def delay_faults(self, faults: Generator) -> Generator:
+        """Returns a generator whose time stands still until the `first_` command has ended, and during quiet periods."""
+        # The times of a replay include the time before the faults already.
+        return _Pausable(faults, self, paused_ns=0 if self._session.test.schedule is None else None)
+
+    def is_quiet(self, now_ns: int) -> bool:
+        return now_ns < self._quiet_until_ns
+
+
+class _Pausable(msgspec.Struct, frozen=True):
+    gen: Generator
+    template: Template
+    lag_ns: int = 0
+    paused_ns: int | None = None
+
+    def op(self, ctx: Context) -> Step | None:
+        lag_ns = self.lag_ns + (0 if self.paused_ns is None else ctx.time - self.paused_ns)
+        if self.template.is_quiet(ctx.time):
+            paused = msgspec.structs.replace(self, lag_ns=lag_ns, paused_ns=ctx.time)
+            return (Pending(ctx.time + 100 * MS), paused) if ctx.time < self.template.end_ns else None
+        if (step := self.gen.op(msgspec.structs.replace(ctx, time=ctx.time - lag_ns))) is None:
+            return None
+        ask, gen = step
+        if isinstance(ask, Pending) and ask.until != NEVER:
+            ask = Pending(
+                min(ask.until + lag_ns, ctx.time + 100 * MS)
+            )  # a quiet period may begin at any time
+        return ask, _Pausable(gen, self.template, lag_ns)
+
+
+async def _cancel(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    """Cancels tasks. If one has failed before, raises its error."""
+    for task in tasks:
+        task.cancel()
+    for result in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(result, Exception):
+            raise result

@@ -1,0 +1,424 @@
+"""The checker `api`: concurrent calls must answer as they do in some serial order on the same database.
+
+The method is that of Line-Up (Burckhardt et al., PLDI 2010). The history has the serial runs, so no database is needed.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import combinations, combinations_with_replacement
+from typing import Any, NamedTuple
+
+import msgspec
+
+from sunder.checkers.guarantees import guarantee_of
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Proof,
+    Undecidable,
+    Verdict,
+    anomaly,
+    conclude,
+    how_often,
+    mark_met,
+    mark_unmet,
+    readable,
+)
+from sunder.harness.plugins.api import differences
+from sunder.harness.plugins.api.cases import (
+    CASE,
+    REREAD,
+    SERIAL,
+    Answer,
+    Answers,
+    ApiGuarantee,
+    Case,
+    Serial,
+    SerialRun,
+    is_unique,
+    show,
+)
+from sunder.harness.plugins.api.serial import Comparison, Seen, Specification
+from sunder.harness.plugins.api.variation import MISSING, Leaf, Raised, list_scalars, name_field
+from sunder.history.history import History, Operation
+from sunder.history.op import Header
+
+NAMES_MAX = 6
+
+
+class Tested(NamedTuple):
+    """A case of the history."""
+
+    seen: Seen
+    op: Operation
+    reread: Operation | None
+
+
+class Api(Checker):
+    name = "api"
+    claim = "concurrent calls answer as they would one after another"
+    guarantee = bool | ApiGuarantee
+    only_if_guaranteed = True
+    kinds = {
+        "api": claim,
+        "effects": "the answers that are compared show the effects of writes",
+        "pairs": "every operation answers, and every pair of them runs at once",
+        "difference": "the reference answers the same, but {}",
+    }
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [cls.name, "effects", "pairs"]
+
+    @classmethod
+    def list_linked_nodes(cls, history: History) -> Iterator[str]:
+        """Yields the nodes that returned a value that was written through another node, and those other nodes."""
+        for each in read_cases(history)[0]:
+            case, writers = each.seen.case, dict[Any, str]()
+            for i, answer in sorted(each.seen.answers.items()):
+                writers |= {
+                    text: answer.node for text in list_scalars(case.calls[i].arguments) if is_unique(text)
+                }
+            for answer in (*each.seen.answers.values(), *each.seen.later.values()):
+                for text in list_scalars(answer.value) if answer.type == "ok" else ():
+                    if is_unique(text) and writers.get(text, answer.node) != answer.node:
+                        yield from (answer.node, writers[text])
+
+    @classmethod
+    def describe(cls, verdict: Verdict) -> dict[str, str]:
+        from sunder.harness.plugins.api.report import describe_api
+
+        return {"API": describe_api(verdict)}
+
+    def check(self, history: History) -> Verdict:
+        try:
+            return self._judge(history)
+        except RecursionError:
+            raise Undecidable("a call or an answer is nested too deeply") from None
+
+    def _judge(self, history: History) -> Verdict:
+        declared, tested, known = guarantee_of(history, self.name, ApiGuarantee), *read_cases(history)
+        explained, anomalies, judged = 0, list[Anomaly](), list[Seen]()
+        for each in tested:
+            if known.is_explained(each.seen):
+                explained += 1
+            elif nearest := known.find_refutation(each.seen):
+                anomalies.append(_explain(each, nearest, known))
+            else:
+                continue
+            judged.append(each.seen)
+        kinds, pairs = _find_kinds(tested, known), _count_pairs(judged)
+        loose = _list_loose_fields(known)
+        proofs = [
+            _prove_comparison(history) or _prove_orders(known, explained, len(tested) - len(judged)),
+            _prove_effects(known),
+            _prove_coverage(declared, tested, pairs),
+        ]
+        unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
+        evidence = {
+            "cases": len(tested),
+            "serial_runs": sum(
+                len(runs) for case in known.cases.values() for runs in known.list_runs(case).values()
+            ),
+            "pairs": [[a, b, pairs[a, b]] for a, b in _list_pairs(declared)] if pairs else [],
+            "varying": {name_field(field): rule for field, rule in sorted(known.variation.rules.items())}
+            | dict.fromkeys(map(name_field, sorted(known.variation.unordered)), "unordered"),
+            "refused": _count_refusals(tested),
+            "differences": {kind: count for kind, (count, _) in kinds.items()},
+        }
+        lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
+        not_judged = [
+            lost
+            and f"{len(lost):,} of {len(lost) + len(tested):,} cases, because calls got no answer, such as {_read_error(lost[0])}",
+            loose and f"{_name_some(loose)}, because equal runs differ there",
+            unread
+            and f"the last reads of {unread:,} cases, because what they took from earlier answers has expired",
+            unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
+            "calls through different nodes, because only one node is guaranteed" * declared.one_node,
+        ]
+        anomalies += [example for _, example in kinds.values()]
+        return conclude(
+            history,
+            self,
+            anomalies,
+            evidence=evidence,
+            not_judged=map(readable, map(str, filter(None, not_judged))),
+            proofs=proofs,
+        )
+
+
+def read_cases(history: History) -> tuple[list[Tested], Specification]:
+    """Returns the cases that have answers, and all serial runs. Raises Undecidable if one of them is damaged."""
+    known, tested = Specification(), list[Tested]()
+    rereads = {op.key: op for op in history.client if op.f == REREAD and op.type == "ok"}
+    try:
+        for op in history.client:
+            if op.f == CASE and op.type != "ok":
+                _convert(op.invoke.value, Case)
+            elif op.f == CASE:
+                case, reread = _convert(op.invoke.value, Case), rereads.get(op.key)
+                answers: list[Answers] = [
+                    _convert(each.value if each else {}, Answers) for each in (op, reread)
+                ]
+                tested.append(Tested(Seen(case, *answers), op, reread))
+                case.check_numbers(tested[-1].seen.answers, tested[-1].seen.later)
+                known.add(case)
+        for op in history.select_observations(SERIAL):
+            serial: Serial = _convert(op.value, Serial)
+            serial.case.check_numbers(*(run.answers for run in serial.runs))
+            known.add(serial.case, serial.runs)
+    except msgspec.ValidationError as problem:
+        raise Undecidable(f"a case or a serial run is malformed: {problem}") from None
+    return tested, known
+
+
+def _convert(value: Any, kind: Any) -> Any:
+    return msgspec.convert(value, kind, str_keys=True)
+
+
+# Anomalies
+
+
+def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anomaly:
+    seen, leaf = tested.seen, nearest.differences[0]
+    call, answers = seen.case.calls[leaf.call], seen.answers | (seen.later if nearest.is_later else {})
+    place = f" in `{leaf.field[1].lstrip('.')}`" if leaf.field[1] else ""
+    contrast = f"returned {_show(leaf.first)}{place}, but the nearest serial order gives {_show(leaf.second)}"
+    if known.variation.rules.get(leaf.field) in ("rank", "equality") and type(leaf.first) is type(
+        leaf.second
+    ):
+        contrast = f"returned {_show(leaf.first)}{place}, which does not fit the other answers"
+    steps = [(tested.op, "made the calls")]
+    if nearest.is_later and tested.reread is not None:
+        steps.append((tested.reread, "read again after the heal"))
+    if nearest.is_later and not seen.answers.keys().isdisjoint(seen.case.in_reads):
+        kind, message = "changed", f"A read changed without a write: at the end, {call} {contrast}"
+    else:
+        burst = " beside ".join(each.method for each in seen.case.burst) or "these calls"
+        kind, message = "no-serial-order", f"No serial order explains {burst}: {call} {contrast}"
+    reads = "at the end" if nearest.is_later else "then"
+    table = _tabulate(
+        seen.case, answers, nearest.run, nearest.differences, "in the nearest serial order", reads=reads
+    )
+    return msgspec.structs.replace(
+        anomaly(kind, tested.op.key, message, steps, obligation="api"), table=table
+    )
+
+
+def _find_kinds(tested: Sequence[Tested], known: Specification) -> dict[str, tuple[int, Anomaly]]:
+    """Returns how often each kind of difference from the reference occurred, and its smallest case."""
+    counts, smallest = Counter[str](), dict[str, tuple[Leaf, Tested, SerialRun]]()
+    for each in tested:
+        case = each.seen.case
+        for own in known.list_runs(case).get(case.reference[0].order, [])[:1] if case.reference else ():
+            for kind, leaf in dict(
+                reversed([*differences.list_differences(case, own, known.variation)])
+            ).items():
+                counts[kind] += 1
+                if kind not in smallest or _measure(case, leaf) < _measure(
+                    smallest[kind][1].seen.case, smallest[kind][0]
+                ):
+                    smallest[kind] = leaf, each, own
+    found: dict[str, tuple[int, Anomaly]] = {}
+    for kind, (leaf, each, own) in sorted(smallest.items()):
+        case = each.seen.case
+        needed = {
+            i: answer
+            for i, answer in own.answers.items()
+            if i == leaf.call or i < min(leaf.call, case.in_reads.start)
+        }
+        contrast = f"returned {_show(leaf.first)}, but the reference {_show(leaf.second)}"
+        message = f"{kind} ({how_often(counts[kind])}): {case.calls[leaf.call]} {contrast}"
+        example = anomaly(
+            "differs",
+            each.op.key,
+            message,
+            [(each.op, "made the calls")],
+            obligation=f"{differences.OBLIGATION}:{kind}",
+        )
+        table = _tabulate(case, needed, case.reference[0], [leaf], "of the reference")
+        found[kind] = counts[kind], msgspec.structs.replace(example, table=table)
+    return found
+
+
+def _measure(case: Case, leaf: Leaf) -> int:
+    return min(leaf.call, case.in_reads.start)
+
+
+def _tabulate(
+    case: Case,
+    answers: Answers,
+    other: SerialRun,
+    differing: Sequence[Leaf],
+    title: str,
+    *,
+    reads: str = "then",
+) -> tuple[tuple[str, ...], ...]:
+    """Returns a row for each call, in the order of the other run. Reads that agree are left out.
+
+    `reads` says when the reads of the case were made.
+    """
+    rows: list[tuple[str, ...]] = [("", "call", "answer", f"answer {title}")]
+    absent = [i for i in answers if i not in other.answers and i in case.in_burst]
+    for i in sorted([*other.order, *absent], key=lambda i: i in case.in_reads):
+        is_wrong = any(leaf.call == i for leaf in differing)
+        if i in answers and (is_wrong or i not in case.in_reads):
+            before = "then" if len(rows) > 1 else "first"
+            part = "at once" if i in case.in_burst else reads if i in case.in_reads else before
+            theirs = _describe(other.answers.get(i)) if is_wrong or answers[i].type != "ok" else "the same"
+            cells = (part, f"{case.calls[i]} on {answers[i].node}", _describe(answers[i]), theirs)
+            rows.append(tuple(map(readable, cells)))
+    return tuple(rows)
+
+
+def _describe(answer: Answer | None) -> str:
+    if answer is None:
+        return "it has no effect"
+    return {
+        "ok": show(answer.value),
+        "fail": f"refused: {answer.value}",
+        "info": f"no answer: {answer.value}",
+    }[answer.type]
+
+
+def _show(value: Any) -> str:
+    return (
+        "nothing"
+        if value is MISSING
+        else f"the error {value.error}"
+        if isinstance(value, Raised)
+        else show(value)
+    )
+
+
+# Obligations
+
+
+def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof:
+    for identity, leaf in known.variation.random.items():
+        return mark_unmet(
+            "api",
+            f"{known.cases[identity].calls[leaf.call]} returned {_show(leaf.first)} in one serial run, and "
+            f"{_show(leaf.second)} in another one ({name_field(leaf.field)}). So serial runs specify nothing. If the API "
+            "allows both, leave this part out of the method's answer. Otherwise, it is a bug of the database",
+        )
+    if undecided:
+        return mark_unmet(
+            "api",
+            f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time",
+        )
+    if not explained:
+        return mark_unmet("api", "no case got its answers, so nothing was tested")
+    return mark_met("api", f"a serial order explains each of {explained:,} cases")
+
+
+def _prove_comparison(history: History) -> Proof | None:
+    """The reference has answered every call of its cases. A database that does not must not pass in silence."""
+    lost = [op for op in _list_lost_cases(history) if _convert(op.invoke.value, Case).reference]
+    if not lost:
+        return None
+    return mark_unmet(
+        "api",
+        f"{len(lost):,} of the cases that the reference has answered got no answer, such as {lost[0].key}: {_read_error(lost[0])}",
+    )
+
+
+def _list_lost_cases(history: History) -> list[Operation]:
+    """Returns the cases that are not judged, because their prefix or their whole burst got no answer."""
+    return [op for op in history.client if op.f == CASE and op.type != "ok"]
+
+
+def _read_error(op: Operation) -> str:
+    return str(op.complete.error) if op.complete else "the history ends first"
+
+
+def _prove_effects(known: Specification) -> Proof:
+    """A database that ignores all writes agrees with itself. So do answers in which everything is masked."""
+    shown = {method for case in known.cases.values() for method in known.list_effects(case)}
+    if shown:
+        return mark_met("effects", f"writes changed what {_name_some(sorted(shown))} returned")
+    loose = _list_loose_fields(known)
+    masked = f"; {_name_some(loose)} cannot be compared" if loose else ""
+    return mark_unmet(
+        "effects",
+        f"no write changed what any read returned, so nothing was tested{masked}. "
+        "Mark a method that returns the data with `reads=True`",
+    )
+
+
+def _prove_coverage(
+    declared: ApiGuarantee, tested: Sequence[Tested], judged: Counter[tuple[str, str]]
+) -> Proof:
+    made = [
+        (each.seen.case.calls[i].method, answer) for each in tested for i, answer in each.seen.answers.items()
+    ]
+    answered = {method for method, answer in made if answer.type == "ok"}
+    for method in declared.methods:
+        if method not in answered:
+            errors = [answer.value for name, answer in made if name == method]
+            why = (
+                f"it failed {how_often(len(errors))}, at last with: {errors[-1]}. If the database lacks it, set it to None in the client"
+                if errors
+                else "make the run longer"
+            )
+            return mark_unmet("pairs", f"{method} never returned an answer: {why}")
+    if not any(each.seen.case.burst for each in tested):
+        return mark_met("pairs", f"all {len(declared.methods)} operations answered; no case had a burst")
+    sent = {_sort(a.method, b.method) for each in tested for a, b in combinations(each.seen.case.burst, 2)}
+    wanted = _list_pairs(declared)
+    if missing := [pair for pair in wanted if pair not in sent]:
+        return mark_unmet(
+            "pairs",
+            f"{len(missing)} of {len(wanted)} pairs of operations never ran at once: make the run longer",
+        )
+    if 2 * (answered_pairs := sum(judged[pair] > 0 for pair in wanted)) < len(wanted):
+        share = f"{answered_pairs} of {len(wanted)} pairs"
+        return mark_unmet(
+            "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
+        )
+    return mark_met("pairs", f"all {len(wanted)} pairs of operations ran at once")
+
+
+def _list_pairs(declared: ApiGuarantee) -> list[tuple[str, str]]:
+    """Returns the pairs of operations that can disturb each other."""
+    pairs = combinations_with_replacement(sorted({*declared.methods} - {*declared.sequential}), 2)
+    return [(a, b) for a, b in pairs if a not in declared.reads or b not in declared.reads]
+
+
+def _count_pairs(judged: Sequence[Seen]) -> Counter[tuple[str, str]]:
+    found = Counter[tuple[str, str]]()
+    for each in judged:
+        methods = [each.case.calls[i].method for i in each.case.in_burst if i in each.compared[0]]
+        found.update({_sort(a, b) for a, b in combinations(methods, 2)})
+    return found
+
+
+def _is_unread(seen: Seen) -> bool:
+    """Whether a read that had answered was refused after the heal, as that of a compacted revision is."""
+    return any(each.type == "fail" and i in seen.compared[0] for i, each in seen.later.items())
+
+
+def _count_refusals(tested: Sequence[Tested]) -> dict[str, int]:
+    refused = (
+        e.seen.case.calls[i].method for e in tested for i, a in e.seen.answers.items() if a.type == "fail"
+    )
+    return dict(sorted(Counter(refused).items()))
+
+
+def _list_loose_fields(known: Specification) -> list[str]:
+    """Returns the fields that are masked, or of which only the sign counts. Names a path once for all methods."""
+    loose = sorted(field for field, rule in known.variation.rules.items() if rule in ("sign", "masked"))
+    shared = Counter(path for _, path in loose)
+    return [
+        *dict.fromkeys(
+            path.lstrip(".") if path and shared[path] > 1 else method + path for method, path in loose
+        )
+    ]
+
+
+def _sort(a: str, b: str) -> tuple[str, str]:
+    return (a, b) if a <= b else (b, a)
+
+
+def _name_some(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMES_MAX]) + (f" and {len(names) - NAMES_MAX} more" if names[NAMES_MAX:] else "")

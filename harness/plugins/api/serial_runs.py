@@ -1,0 +1,212 @@
+"""The serial runs of the workload `api`: a few before the faults, and after the heal those that its cases need.
+
+A case usually needs one, because the order of its answers shows which order to try first. Only a case that this does not
+explain gets all other orders, and then repetitions that teach which fields vary (harness/plugins/api/variation.py).
+"""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from itertools import count
+
+import msgspec
+
+from sunder.harness.core.interpreter import RETRY_NS
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.parts import Timing
+from sunder.harness.core.session import Session
+from sunder.harness.plugins.api.caller import Caller, CaseRun, Shared
+from sunder.harness.plugins.api.cases import REREAD, SERIAL, Answers, Case, Pace, Serial, SerialRun, is_unique
+from sunder.harness.plugins.api.differences import list_differences
+from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.harness.plugins.api.serial import Seen, Specification
+from sunder.harness.plugins.api.variation import list_scalars
+from sunder.history.op import READER, Op
+
+SAMPLES_MIN, SAMPLES_MAX = 12, 60
+"""The limits for the number of cases that show what varies. Within them, each operation gets one."""
+
+ATTEMPTS_MAX = 3
+FAILURES_MAX = 5
+"""The database counts as down after this many serial runs in a row got no answer. One case alone may always get none."""
+
+REFUTED_MAX = 6
+"""The run stops looking after this many anomalies."""
+
+TIME_FACTOR, TIME_NS_MIN = 6, 180_000_000_000
+"""The serial runs may take this many times as long as the clients ran."""
+
+
+class SerialRuns(Participant):
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        test = session.test
+        signatures = test.workload_options.of_client
+        number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX)
+        self._samples = [draw_serial_case(signatures, session.draw, i) for i in range(number)]
+        self._known = Specification()
+        self._callers: dict[str, Caller] = {}
+        self._turns = count()
+        self._is_shared = test.concurrency > 1 or bool(test.families)
+        """Whether others use the database before the last read of a case. The fields that they change must be learned too."""
+        self._end_ns = 0
+        self._failures = 0
+
+    @property
+    def _shared(self) -> Shared:
+        return self._session.cluster.stash[Shared]
+
+    async def set_up(self) -> None:
+        """Runs the samples, and their reads alone. A field that differs after the faults, such as a term, then shows."""
+        self._begin()
+        with closing(self):
+            for case in self._samples:
+                if await self._run(case, range(len(case.calls))):
+                    await self._run(case, case.in_reads)
+
+    async def finish(self) -> None:
+        """Repeats the reads of each case, and then looks for the serial order that explains its answers."""
+        self._begin()
+        with closing(self):
+            made = [*self._shared.cases.items()]
+            # Later cases write before the reads are repeated, and this masks fields. A comparison with a reference needs
+            # no repeated reads. Those of its last case only show that the database still answers.
+            self._is_shared |= any(run.case.burst for _, (run, _) in made)
+            later = await self._reread(made if self._is_shared else made[-1:])
+            cases = [Seen(run.case, run.answers, later.get(key, {})) for key, (run, _) in made]
+            self._begin()
+            for case in [*self._samples, *(each.case for each in cases if each.case.reference)]:
+                self._known.add(case)
+                for _ in range(2 - len(self._known.list_runs(case).get(tuple(range(len(case.calls))), ()))):
+                    is_repeated = tuple(range(len(case.calls))) in self._known.list_runs(case)
+                    if not await self._run(
+                        case, range(len(case.calls)), "disturbed" if is_repeated else "quiet"
+                    ):
+                        break
+            await self._slow_down_differences([each.case for each in cases if each.case.reference])
+            # What later cases teach may change the judgment of earlier ones.
+            while await self._explain(cases):
+                pass
+
+    async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> dict[str, Answers]:
+        """Returns the later answers of each case. A case that gets none is tried again after all others."""
+        session, nodes = self._session, self._session.world.nodes
+        absent, recorder = await session.world.absent(), session.recorder
+        present = [node for node in nodes if node not in absent] or nodes
+        invokers = {node: session.invoker(READER, node) for node in nodes}
+        waiting, found, failures = deque(made), dict[str, Answers](), 0
+        answered_ns, patience_ns = (
+            session.world.now_ns(),
+            int(Timing.of(session.database).last_read_seconds * 1e9),
+        )
+        # The checker `availability` reports the cases that remain.
+        while waiting and (failures <= len(present) or session.world.now_ns() <= answered_ns + patience_ns):
+            key, (_, own) = waiting[0]
+            node = own if self._shared.one_node else present[next(self._turns) % len(present)]
+            asked = recorder.invoke(Op(READER, "invoke", REREAD, key, node=node, meta={"final": True}))
+            done = recorder.complete(await invokers[node].invoke(asked, recorder))
+            if done.type == "ok":
+                found[waiting.popleft()[0]] = msgspec.convert(done.value, Answers, str_keys=True)
+                answered_ns, failures = session.world.now_ns(), 0
+                session.report_progress()
+            else:
+                failures += 1
+                waiting.rotate(-1 if failures % len(present) == 0 else 0)
+                await session.world.sleep(RETRY_NS)
+        for each in invokers.values():
+            each.close()
+        return found
+
+    async def _explain(self, cases: Sequence[Seen]) -> bool:
+        """Makes the serial runs that these cases lack. Returns whether it has learned anything."""
+        known, refuted = self._known, list[set[str]]()
+        before = known.variation
+        for seen in cases:
+            methods = {call.method for call in seen.case.burst}
+            if len(refuted) >= REFUTED_MAX or (
+                known.variation.random and not refuted
+            ):  # the verdict is certain
+                break
+            while (wanted := known.find_next_run(seen)) is not None:
+                if wanted[1] != "quiet" and any(each <= methods for each in refuted):
+                    break  # it is probably a known anomaly again
+                # A spread run must use the nodes whose answers do not fit.
+                is_later = wanted[1] == "spread" and known.compare_orders(seen)[0].is_later
+                like = seen.answers | seen.later if is_later else seen.later | seen.answers
+                if not await self._run(seen.case, *wanted, like):
+                    break
+            refuted += [methods] * (known.find_refutation(seen) is not None)
+        return known.variation is not before and not refuted
+
+    async def _slow_down_differences(self, cases: Sequence[Case]) -> None:
+        """Repeats one case slowly for each value that differs from the reference, because it may only be a time."""
+        smallest: dict[str, Case] = {}
+        for case in sorted(cases, key=lambda each: len(each.calls)):
+            for own in self._known.list_runs(case).get(case.reference[0].order, [])[:1]:
+                for kind in self._list_kinds(case, own):
+                    smallest.setdefault(kind, case)
+        for kind, case in smallest.items():
+            own, *others = self._known.list_runs(case)[case.reference[0].order]
+            if all(run.pace != "slow" for run in others) and kind in self._list_kinds(case, own):
+                await self._run(case, own.order, "slow")
+
+    def _list_kinds(self, case: Case, own: SerialRun) -> Iterator[str]:
+        return (
+            kind for kind, _ in list_differences(case, own, self._known.variation) if kind.endswith(" value")
+        )
+
+    async def _run(
+        self, case: Case, order: Sequence[int], pace: Pace = "quiet", seen: Answers | None = None
+    ) -> bool:
+        """Makes and records one serial run. Returns False if the database does not answer, or if the time is over."""
+        session = self._session
+        refused = _list_refused(seen or {})
+        attempts = ATTEMPTS_MAX * len(session.world.nodes)
+        while attempts:
+            if session.world.now_ns() > self._end_ns or self._failures >= FAILURES_MAX:
+                return False
+            node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
+            if node not in self._callers:
+                self._callers[node] = session.workload.connect(session.cluster, node, SERIAL)
+            noise = self._find_noise() if self._is_shared and pace in ("disturbed", "slow") else None
+            like = seen if pace == "spread" else None
+            run = await self._callers[node].run_serially(case, order, pace, noise, like)
+            if run and not _list_refused(run.answers) <= refused:
+                refused |= _list_refused(run.answers)  # a refusal specifies something only if it comes again
+            elif run:
+                self._known.add(case, [run])
+                recorded = Serial(msgspec.structs.replace(case, reference=()), (run,))
+                session.recorder.observe(SERIAL, msgspec.to_builtins(recorded, str_keys=True))
+                session.report_progress()
+                self._failures = 0
+                return True
+            else:
+                attempts -= 1
+                await session.world.sleep(RETRY_NS)
+        self._failures += 1
+        return False
+
+    def _find_noise(self) -> Case | None:
+        """Returns the shortest sample that is known to change data. Prefers one whose reads return a written value."""
+        known = self._known
+
+        def shows_value(case: Case) -> bool:
+            answers = [
+                run.answers[i].value for [run, *_] in known.list_runs(case).values() for i in case.in_reads
+            ]
+            return any(map(is_unique, list_scalars(answers)))
+
+        writing = [*filter(shows_value, self._samples)] or [*filter(known.list_effects, self._samples)]
+        return min(writing, key=lambda each: len(each.prefix), default=None)
+
+    def _begin(self) -> None:
+        test, self._failures = self._session.test, 0
+        self._end_ns = self._session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
+
+    def close(self) -> None:
+        while self._callers:
+            self._callers.popitem()[1].close()
+
+
+def _list_refused(answers: Answers) -> set[int]:
+    return {i for i, each in answers.items() if each.type == "fail"}

@@ -1,0 +1,3 @@
+"""`sunder serve`: runs and campaigns in a web browser."""
+
+PROVIDES = {"command": {"serve": "command:serve"}}

@@ -1,1 +1,0 @@
-"""`sunder serve`: the list of all runs and campaigns, and their files. It never changes anything."""
