@@ -1,11 +1,8 @@
 """The commands of `sunder` by name. A plugin can add more."""
 
-from typing import TYPE_CHECKING
+import click
 
 from sunder.registry import Registry
-
-if TYPE_CHECKING:
-    pass
 
 _PLACES = {
     "run": "run:run",
@@ -26,6 +23,6 @@ _PLACES = {
     "reap": "prune:reap",
 }
 
-COMMANDS = Registry["click.Command"](
+COMMANDS = Registry[click.Command](
     "command", {name: f"sunder.harness.cli.commands.{place}" for name, place in _PLACES.items()}
 )

@@ -69,7 +69,8 @@ def world_settings(world: type[World]) -> dict[str, str]:
 
 
 def make_world(settings: Settings) -> World:
-    kind, values = WORLDS[settings.world], msgspec.structs.asdict(settings) | dict(settings.of_world)
+    kind = WORLDS[settings.world]
+    values: dict[str, Any] = {**msgspec.structs.asdict(settings), **dict(settings.of_world)}
     return kind(**{field: values[key] for key, field in world_settings(kind).items() if key in values})
 
 

@@ -21,6 +21,8 @@ from types import ModuleType
 from typing import Any, cast
 from urllib.parse import unquote
 
+import click
+
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
@@ -109,19 +111,14 @@ def add(module: ModuleType) -> None:
     for command in commands:
         if command.name in COMMANDS.places:
             raise UsageError(f"{source}: the command {command.name!r} exists already: choose another name")
-        COMMANDS[command.name] = command
+        COMMANDS[str(command.name)] = command
     if formats:
         FORMATS[f"plugin {module.__name__}"] = formats
 
 
 def _is_own_command(thing: Any, module: ModuleType) -> bool:
     """Whether this is a command of Click that the module defines. It may have imported others to call them."""
-    click = sys.modules.get("click")
-    return (
-        click is not None
-        and isinstance(thing, click.Command)
-        and thing.callback.__module__ == module.__name__
-    )
+    return isinstance(thing, click.Command) and thing.callback.__module__ == module.__name__
 
 
 def add_model(name: str, model: Model, source: str) -> None:

@@ -8,6 +8,7 @@ import click
 from sunder.harness.cli.options import count_option
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
+from sunder.harness.common.options import Option
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
@@ -21,11 +22,11 @@ PLACES = ("compose", "roles", "containers", "options")
 """The settings that say where the database runs, and its options. The options of worlds are added."""
 
 
-@click.command(
-    "try",
-    cls=WithSettings,
-    takes=lambda each: each.key in PLACES or each.field not in Settings.__struct_fields__,
-)
+def _takes(each: Option) -> bool:
+    return each.key in PLACES or each.field not in Settings.__struct_fields__
+
+
+@click.command("try", cls=WithSettings, takes=_takes)
 @click.argument("file")
 @count_option("--nodes", "number of nodes", default=3)
 def try_(file: str, **flags: Any) -> int:

@@ -16,6 +16,7 @@ from sunder.harness.cli.options import option, with_plugins
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.options import Option
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
@@ -30,7 +31,11 @@ SETTINGS = ("system", "options", "world", "nodes", "hosts", "seed", "runs")
 FIXED = {"workload": "api", "nemesis": "none", "concurrency": "1"}
 
 
-@click.command(cls=WithSettings, takes=lambda each: each.field in SETTINGS)
+def _takes(each: Option) -> bool:
+    return each.field in SETTINGS
+
+
+@click.command(cls=WithSettings, takes=_takes)
 @option("--client", "client of your database: a Python file, or a program", "FILE")
 @with_plugins
 @option(

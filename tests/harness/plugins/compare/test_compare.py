@@ -12,13 +12,13 @@ from contrast import faint_texts
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.cli.commands import compare
 from sunder.harness.cli.main import call
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
+from sunder.harness.plugins.compare import command as compare
 from sunder.harness.plugins.compare import measure, measured, plan
 from sunder.harness.plugins.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.plugins.compare.measured import gives_up, summary
