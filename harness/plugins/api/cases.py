@@ -21,7 +21,7 @@ CALLS_MAX = 64
 
 
 class Call(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A call of a client's method. harness/core/api/arguments.py describes the arguments."""
+    """A call of a client's method. arguments.py describes the arguments."""
 
     method: str
     arguments: dict[str, Any] = {}
