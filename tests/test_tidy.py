@@ -72,7 +72,9 @@ def test_every_documented_option_exists() -> None:
         "--sunder-seeds",
         "--sunder-runs",
         "--part",
-    }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh, CI and the benchmarks
+        "--zones",
+        "--key-file",
+    }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh, CI, the benchmarks, and a plugin
     known |= {
         name
         for command in commands().values()

@@ -16,7 +16,6 @@ from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
-from sunder.harness.core import declaration
 from sunder.history import compiled
 from sunder.history.limits import short
 from sunder.history.op import BUILT_IN
@@ -123,6 +122,7 @@ def call(arguments: Sequence[str]) -> int:
 def _no_such_option(problem: click.NoSuchOption) -> str:
     from sunder.harness.config.registry import DATABASES
     from sunder.harness.config.settings import REMOVED
+    from sunder.harness.core import declaration
 
     where = problem.ctx.command_path if problem.ctx else "sunder"
     name = problem.option_name.lstrip("-").replace("-", "_")

@@ -46,6 +46,8 @@ def is_users_choice(option: Option) -> bool:
 def _make_option(each: Option) -> click.Option:
     if isinstance(each.default, bool):
         return click.Option([f"--{each.name}/--no-{each.name}", each.key], help=each.help, default=None)
+    if not each.metavar:
+        return click.Option([f"--{each.name}", each.key], help=each.help, is_flag=True, default=None)
     more: dict[str, Any] = {"multiple": True, "callback": _join} if each.key == "options" else {}
     return click.Option([f"--{each.name}", each.key], help=each.help, metavar=each.metavar, **more)
 

@@ -174,7 +174,7 @@ def agree(checker: Checker, history: History, expected: Expected) -> Verdict:
     return verdict
 
 
-class FaultsWithoutHeals:
+class FaultsWithoutHeals(Checker):
     """Judges only the effects of faults. test_fault_proofs.py has the scenes for heals, and for faults that end without one."""
 
     name = "faults"

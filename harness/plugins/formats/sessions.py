@@ -217,7 +217,7 @@ FORMATS = (
         starts_like(PLUME_BEGINS),
         plume,
         timed=False,
-        large=f"{__package__}.sessions_columns",
+        large="sunder.harness.plugins.formats.sessions_columns",
     ),
     Format(
         "awdit",
@@ -226,7 +226,7 @@ FORMATS = (
         plume,
         rewritten=awdit,
         timed=False,
-        large=f"{__package__}.sessions_columns",
+        large="sunder.harness.plugins.formats.sessions_columns",
     ),
     Format("dbcop", "a DBCop history", starts_like(DBCOP_BEGINS), dbcop, timed=False),
 )

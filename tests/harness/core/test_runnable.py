@@ -17,7 +17,6 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, usual_system
 from sunder.harness.core.parts import Tolerance
 from sunder.harness.databases.txdb import TxdbClient
-from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.harness.reproduce.inputs import check_schedule, settings_of
 from sunder.harness.reproduce.regression import replay_in_test
 from sunder.history.generator import SECOND, time_limit
@@ -83,7 +82,7 @@ def test_an_impossible_schedule_is_refused_before_the_run(
 def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     workload = WORKLOADS[name]
     history = simulate(
-        time_limit(10 * SECOND, workload.generator(Options(signatures=find_signatures(TxdbClient)))),
+        time_limit(10 * SECOND, workload.generator(Options(of_client=workload.read_client(TxdbClient)))),
         concurrency=5,
     )
     impossible = Tolerance.of(DATABASES[usual_system(name)]).excluded_faults

@@ -328,7 +328,7 @@ def test_an_error_of_the_machines_is_one_line_and_no_anomaly(
 def test_anomalies_are_only_measured_after_an_error_of_the_machines(monkeypatch: pytest.MonkeyPatch) -> None:
     found = Verdict(checker="availability", valid=Valid.INVALID)
     monkeypatch.setattr(SimWorld, "start", breaks)
-    monkeypatch.setattr("sunder.checkers.registry.check_all", lambda *_, **__: [found])
+    monkeypatch.setattr("sunder.checkers.running.check_all", lambda *_, **__: [found])
     result = run(nemesis="kill")
     assert result.verdict is Valid.HARNESS_ERROR
     assert [v.judged for v in result.checks if v.checker == "availability"] == [False]
