@@ -162,7 +162,7 @@ class WindowJudge:
 
     def judge_nodes(self) -> None:
         """Judges the exits and the alarms that have been recorded so far."""
-        for verdict in registry.check_all(self._outline.excerpt(), ["logs", "crashes"]):
+        for verdict in check_all(self._outline.excerpt(), ["logs", "crashes"]):
             self._announce(verdict)
 
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:

@@ -15,7 +15,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import smoke_test
+from sunder.harness.core import declaration, smoke_test
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
@@ -25,6 +25,7 @@ from sunder.workloads.workload import Options
 
 STACK = """
 import sunder
+from sunder.harness.core import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -54,7 +55,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
     file = tmp_path / f"my_{name}.py"
     file.write_text(STACK.replace("{end}", end).replace("{name}", name))
     chosen = DATABASES[plugins.system_in(str(file))]
-    assert name in chosen.workloads
+    assert name in declaration.list_workloads(chosen)
     settings = Settings(workload=name, system=chosen.name, keys=1)
     recorder: Any = None  # clients with a model do not use the recorder
     events: list[Op] = []
@@ -75,6 +76,7 @@ def test_a_client_file_with_a_model_tests_an_object_of_its_own(
 
 REGISTERS = """
 import sunder
+from sunder.harness.core import declaration
 
 class Client(sunder.Client):
     port = 1
@@ -149,6 +151,7 @@ def test_a_method_with_other_arguments_is_refused(tmp_path: Path) -> None:
 
 REGISTER = """
 import sunder
+from sunder.harness.core import declaration
 
 class Client(sunder.Client):
     def leader(self): return True
@@ -168,7 +171,7 @@ def test_operations_of_a_model_may_have_the_names_of_built_in_ones(
     file = tmp_path / "my_register.py"
     file.write_text(REGISTER)
     chosen = DATABASES[plugins.system_in(str(file))]
-    assert chosen.workloads == ("own_register",)
+    assert declaration.list_workloads(chosen) == ("own_register",)
     connection = DriverConnection(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload="own_register"
     )

@@ -279,7 +279,7 @@ def test_sessions_are_guaranteed_if_quorums_overlap(more: dict[str, object], gua
 
 
 def test_a_system_without_an_inspector_has_a_progress_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Dynamo, "inspector", sunder.Inspector)
+    monkeypatch.setattr(Dynamo.diagnostics, "inspector", sunder.Inspector)
     said: list[Progress] = []
     run_settings(settings(nemesis="none", options={"anti_entropy": False}), progress=said.append)
     assert [round(p.seconds, 6) for p in said if p.phase == "safety"] == [0.5 * i for i in range(1, 9)]

@@ -24,6 +24,7 @@ from docker_nodes import docker_engine
 from waiting import wait_for
 
 import sunder
+from sunder.checkers.models import MODELS
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core import declaration, smoke_test
@@ -86,7 +87,7 @@ async def read(connection: DriverConnection, key: str | dict[str, Any]) -> Any:
 def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> None:
     client = declare()
     names = declaration.list_workloads(database_of(client))
-    assert set(WORKLOADS) - set(names) <= {"api", "cart", "deletes", "sessions", "template"} | {
+    assert set(WORKLOADS) - {*names, *MODELS} <= {"api", "cart", "deletes", "sessions", "template"} | {
         name for name, each in WORKLOADS.items() if not type(each).__module__.startswith("sunder.")
     }
     for name in names:
