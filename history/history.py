@@ -345,10 +345,14 @@ def pair_events(events: Iterable[Op]) -> tuple[Operation, ...]:
 def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
     """Yields (event, other event). For a completion, the other event is its invocation. For an invocation inside a
     larger operation, it is the invocation of that operation. In all other cases, it is None. Raises Malformed if a
-    completion has no invocation."""
-    open_of: defaultdict[Process, list[Op]] = defaultdict(list)
+    completion has no invocation.
+
+    Steps of the nemesis that overlap have the names of their lanes as keys. They are no parts of each other.
+    """
+    open_of: defaultdict[Process | tuple[str], list[Op]] = defaultdict(list)
     for event in events:
-        stack = open_of[event.process]
+        has_lane = event.process == NEMESIS and isinstance(event.key, str)
+        stack = open_of[(event.key,) if has_lane else event.process]
         if event.type == "invoke":
             yield event, stack[-1] if stack else None
             stack.append(event)

@@ -19,7 +19,8 @@ class Recorder:
     """Appends events to the journal in the order of calls.
 
     Operations of one process may be nested. For example, a client records each request of a larger operation under
-    the same process number. A completion without an invocation is a bug and fails an assertion.
+    the same process number. Steps of the nemesis may also overlap, if they have different keys.
+    A completion without an invocation is a bug and fails an assertion.
     """
 
     def __init__(self, journal: MemoryJournal | None, now_ns: Callable[[], int]) -> None:
@@ -40,6 +41,7 @@ class Recorder:
         """When an operation of each name last succeeded."""
         self.asked_ns: dict[str, int] = {}
         """When the latest completed operation of each name had begun."""
+        self._silence_ns = self._heard_ns = 0
         self.answered = ""
         """The node that answered a client most recently."""
         self.phase = ""
@@ -72,6 +74,8 @@ class Recorder:
         assert op.type != "invoke", f"the type of a completion must be ok, fail or info, not invoke: {op}"
         stack = self._open.get(process)
         assert stack, f"process {process} completes {op.f!r} but has no running operation"
+        if process == NEMESIS:
+            stack.sort(key=lambda each: each.key == op.key)
         if op.type == "info":
             assert any(o.f == op.f for o in stack), (
                 f"process {process} completes {op.f!r} but has not invoked it"
@@ -96,7 +100,8 @@ class Recorder:
             self.completed[op.f] += 1
             self.asked_ns[op.f] = asked.time
             if op.type == "ok":
-                self.served_ns[op.f] = op.time
+                self._silence_ns = max(self._silence_ns, op.time - self._heard_ns)
+                self.served_ns[op.f] = self._heard_ns = op.time
                 self.answered = op.node or self.answered
 
     @contextmanager
@@ -153,13 +158,21 @@ class Recorder:
         self.phase = phase
         self.event(Op(NEMESIS, "info", "phase", None, phase))
 
+    def take_silence_ns(self) -> int:
+        """Returns the longest wait for a client's success since the last call. A wait that goes on does not count."""
+        silence_ns, self._silence_ns, self._heard_ns = self._silence_ns, 0, self._now_ns()
+        return silence_ns
+
     def depth(self, process: Process) -> int:
         """The number of open operations of the process."""
         return len(self._open.get(process, ()))
 
     def has_open_parts(self, op: Op) -> bool:
         """Whether an operation that began inside this open one has not completed."""
-        return self._open[op.process][-1] is not op
+        stack = self._open[op.process]
+        if op.process == NEMESIS:
+            stack = [each for each in stack if each.key == op.key]
+        return stack[-1] is not op
 
     def list_open(self, process: Process) -> list[Op]:
         """Returns the open operations of the process. The innermost one comes last."""

@@ -75,6 +75,8 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """The target of the fault in the original run, such as `leader`. See `aimed_at_leader`."""
     left_starting: bool = False
     """Whether restarted nodes were still starting after this fault. A replay does not wait for them either."""
+    overlaps: bool = False
+    """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -140,6 +142,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
                     op.index,
                     aim=str(op.meta.get("aim", "")),
                     left_starting=o.complete is not None and bool(o.complete.meta.get(LEFT_STARTING)),
+                    overlaps=op.key is not None,
                 )
                 for op, o in found
                 if o.process == NEMESIS

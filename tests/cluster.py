@@ -45,8 +45,8 @@ class Cluster:
         """Records which faults have an effect."""
         inject = self.world.inject
 
-        async def noted(fault: Action) -> Evidence:
-            return self.note(fault, await inject(fault))
+        async def noted(fault: Action, *more: int) -> Evidence:
+            return self.note(fault, await inject(fault, *more))
 
         self.world.inject = noted
         try:

@@ -257,6 +257,8 @@ class Interpreter:
     is_unpaced: bool = False
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Setting this has the same effect as `stop`, at the next event."""
+    nemesis_has_room: Callable[[], bool] = lambda: False
+    """Whether the nemesis can begin its next step beside the open ones. Call `wake` if this changes during a step."""
 
     def __post_init__(self) -> None:
         concurrency = self.concurrency
@@ -264,14 +266,12 @@ class Interpreter:
         self.nemesis_grace_ns = max(self.grace_ns, self.nemesis_grace_ns)
         self.errors: list[str] = []
         self._is_stopped = False
-        self._threads = {
-            number: _Thread(
-                number, Worker(self.invokers, self.recorder, self.errors, self._unused_process(number))
-            )
+        self._threads = [
+            _Thread(number, Worker(self.invokers, self.recorder, self.errors, self._unused_process(number)))
             for number in range(concurrency)
-        }
-        nemesis = Worker(lambda *_: self.nemesis, self.recorder, self.errors, NEMESIS, self.nemesis)
-        self._threads[NEMESIS_THREAD] = _Thread(NEMESIS_THREAD, nemesis)
+        ]
+        """The threads of the clients, and then one for each step of the nemesis that has been open at the same time."""
+        self._add_nemesis_thread()
         self._client_threads = (1 << (concurrency + 1)) - 2  # one bit for each client, as in Context.free
         self._busy = 0
         self._invoked = 0
@@ -286,6 +286,13 @@ class Interpreter:
         self._sleeps_through = False
         """Whether the generator waits until a fixed time. If so, completed operations do not wake the main task."""
         self._wake = asyncio.Event()
+
+    def _add_nemesis_thread(self) -> _Thread:
+        worker = Worker(
+            lambda _process, _node: self.nemesis, self.recorder, self.errors, NEMESIS, self.nemesis
+        )
+        self._threads.append(_Thread(NEMESIS_THREAD, worker))
+        return self._threads[-1]
 
     def _unused_process(self, process: int) -> int:
         while self.recorder.is_retired(process):
@@ -311,7 +318,7 @@ class Interpreter:
 
     def close(self) -> None:
         """Cancels the open operations, and closes all clients."""
-        for thread in self._threads.values():
+        for thread in self._threads:
             if thread.worker.op is not None:
                 self._cancel(thread)
                 thread.worker.op = None
@@ -328,6 +335,10 @@ class Interpreter:
     def stop(self) -> None:
         """Asks the generator for no further operations. Those that are running may complete."""
         self._is_stopped = True
+        self.wake()
+
+    def wake(self) -> None:
+        """Asks the generator again."""
         self._wake.set()
 
     async def _loop(self, *, drains: bool) -> None:
@@ -386,6 +397,8 @@ class Interpreter:
 
     def _context(self, now: int) -> Context:
         busy = self._busy
+        if self.is_nemesis_busy and self.nemesis_has_room():
+            busy &= ~bit(NEMESIS_THREAD)
         if self._resting:
             self._resting = {thread: until for thread, until in self._resting.items() if until > now}
             busy |= sum(map(bit, self._resting))
@@ -398,12 +411,17 @@ class Interpreter:
         if number is None:
             assert context.free, f"the generator asks for {ask} while no client is free"
             number = context.pick()
-        assert number in self._threads, f"there is no thread {number} for {ask}"
-        thread = self._threads[number]
-        assert thread.worker.op is None, f"the generator gives {ask} to thread {number}, which is busy"
+        assert NEMESIS_THREAD <= number < self.concurrency, f"there is no thread {number} for {ask}"
+        if of_nemesis := number == NEMESIS_THREAD:
+            idle = (each for each in self._threads[self.concurrency :] if each.worker.op is None)
+            thread = next(idle, None) or self._add_nemesis_thread()
+            is_busy = context.busy & bit(number)
+        else:
+            thread = self._threads[number]
+            is_busy = thread.worker.op is not None
+        assert not is_busy, f"the generator gives {ask} to thread {number}, which is busy"
         # A thread keeps its node when its process changes, so that the operations of a shrunk schedule reach the same
         # nodes.
-        of_nemesis = number == NEMESIS_THREAD
         failed = thread.worker.begin(
             ask, None if of_nemesis else self.world.nodes[number % len(self.world.nodes)]
         )
@@ -435,7 +453,8 @@ class Interpreter:
         worker, op = thread.worker, thread.worker.op
         assert op is not None
         done = worker.complete(done)
-        self._busy &= ~bit(thread.number)
+        if thread.number != NEMESIS_THREAD or not any(t.worker.op for t in self._threads[self.concurrency :]):
+            self._busy &= ~bit(thread.number)
         rest_ns = done.meta.get(HOLD, 0)
         if self.is_unpaced and thread.number != NEMESIS_THREAD:
             # Simulated time advances only while all clients wait.
@@ -454,7 +473,7 @@ class Interpreter:
 
     def _abandon_all(self, grace_ns: int) -> None:
         """Cancels all open operations. The caller has already waited `grace_ns` for them."""
-        for thread in self._threads.values():
+        for thread in self._threads:
             op = thread.worker.op
             if op is None or (thread.number == NEMESIS_THREAD and grace_ns < self.nemesis_grace_ns):
                 continue

@@ -11,9 +11,9 @@ from sunder.harness.common.draws import Draws
 from sunder.harness.core.following import is_long
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Replication
-from sunder.history.generator import NEVER, SECOND, Generator
+from sunder.history.generator import NEVER, SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
-from sunder.workloads.keys import Lifetime, generation_of, list_keys, retire_keys
+from sunder.workloads.keys import Lifetime, generation_of, in_generation, list_keys, retire_keys
 from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload
 
@@ -149,6 +149,13 @@ class Keys:
                 self.used[key] = invocation.f
                 if (generation := generation_of(key)) is not None:
                     self._generations.setdefault(generation, []).append(key)
+
+    def name_now(self, key: str) -> str:
+        """Returns the name under which clients use a key of the workload now, such as `k3-w17` for `k3`."""
+        if not self._generations:
+            return key
+        moved = in_generation(Ask("", key), max(self._generations)).key
+        return key if key in self.used and moved not in self.used else moved
 
     # Retired keys
 

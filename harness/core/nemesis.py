@@ -3,14 +3,15 @@
 The interpreter treats the nemesis like a client: it calls `prepare` and `invoke` for each planned fault. `_perform` decides
 who injects the fault: the world, the database, or a user's `Fault`.
 
-Real nodes may need long to restart or to join. The plan does not wait for them if a fault is due that does not need them.
-`Unfinished` remembers this work, and later faults wait for it if they must.
+On real nodes, steps in different lanes run beside each other (`lanes.py`). A restart or a join may also outlast its step,
+if a fault is due that does not need these nodes. `Unfinished` remembers this work, and later faults wait for it if they must.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from typing import Any, Literal, cast
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, cast
 
 import msgspec
 
@@ -18,13 +19,15 @@ from sunder.harness.core.cluster.administrator import Administrator
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.core.inspector import Inspector
+from sunder.harness.core.lanes import ALL, Lane, list_lanes
+from sunder.harness.core.looks import Looks
 from sunder.harness.core.parts import Membership, Replication
 from sunder.harness.core.plan import Budget
 from sunder.harness.core.targets import Targets
 from sunder.harness.core.unfinished import Unfinished
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.world import ON_STRIKE, Unsupported
 from sunder.history.generator import NEVER
-from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESIS, PROBE, Op
+from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESIS, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom
@@ -33,25 +36,36 @@ from sunder.nemeses.draw import Draw
 from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Quiesce, Settle
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.plan import continue_plan
-from sunder.nemeses.process import Kill, Restart
+from sunder.nemeses.process import Kill, Pause, Restart
 from sunder.nemeses.schedule import LEFT_STARTING, TimedFault, split_round
 from sunder.nemeses.target import LAST, LEADER, is_late, nodes_in
-
-When = Literal["before", "after", "now"]
 
 HEAL_NS_MAX = 30_000_000_000
 """How long to retry a heal in the user's own code if it fails at the end of a run."""
 
 HEAL_AGAIN_NS = 500_000_000
 
-RECENT_NS = 250_000_000
-"""If the last record of the cluster state is older than this, the state is recorded again before a fault."""
-
-LOOK_NS = 300_000_000
-"""The time that a record of the cluster state may need on real nodes. It fits only into longer gaps of the plan."""
+BRIEF_NS = 50_000_000
+"""On real nodes, a pause that is planned for less than this ends without a further command."""
 
 NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
 """The heals whose faults end only when they have completed. All others take effect at once."""
+
+
+@dataclass(eq=False)
+class _Step:
+    """A planned fault or heal that has begun, and is not proved yet."""
+
+    position: int
+    """Its place in the plan."""
+    lanes: tuple[Lane, ...]
+    """The lanes that it needs now."""
+    brief_ns: int | None = None
+    """The length of a brief pause."""
+
+
+_STEP = ContextVar[_Step | None]("step", default=None)
+"""The step that the current task performs."""
 
 
 class Nemesis:
@@ -65,7 +79,9 @@ class Nemesis:
         draw: Draw,
         planned: Sequence[TimedFault],
         families: tuple[str, ...],
+        name_key: Callable[[str], str] = lambda key: key,
     ) -> None:
+        """`name_key` returns the name under which clients use a key now."""
         schedule = cluster.test.schedule
         self.planned = sorted(schedule.faults, key=lambda e: (e.time, e.order)) if schedule else list(planned)
         """The faults and heals of the whole run, in order of time."""
@@ -76,6 +92,8 @@ class Nemesis:
         self.lag_ns = 0
         """How far the run is behind its plan, because of the checks between its rounds."""
         self._settles_ns = 0
+        self.failover_ns = 0
+        """The longest time so far in which no client was served, and which has ended before any heal."""
         self.victims: list[str] = []
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self._broken: dict[Heal, set[str]] = {}
@@ -90,7 +108,7 @@ class Nemesis:
         self._inspector = inspector
         self._recorder = recorder
         current = {LEADER: lambda: cluster.leader_name or "", LAST: lambda: recorder.answered}
-        self.targets = Targets(cluster.world, draw, inspector, planned, current)
+        self.targets = Targets(cluster.world, draw, inspector, planned, current, name_key)
         self._budget = Budget.of(cluster.test)
         self._unfinished = Unfinished(cluster, self._upcoming, lambda: self._overlaps)
         self.administrator = Administrator(cluster, recorder)
@@ -98,44 +116,94 @@ class Nemesis:
         """The number of planned faults and heals so far."""
         # In a deterministic world, each fault ends before the next one begins, so that a run equals its replay.
         self._overlaps = not cluster.test.world.deterministic
-        self._turn = asyncio.Lock()
-        self._looked_ns = -1 - RECENT_NS
-        self._looking: asyncio.Task[None] | None = None
-        self._is_due = asyncio.Event()
+        self.looks = Looks(cluster.world, recorder, are_inline=cluster.test.world.deterministic)
+        self._steps: dict[str | None, _Step] = {}
+        """The open steps, by the key of their operations. A step that begins beside another has its lane as its key."""
+        self._late_ns: dict[Lane, int] = {}
+        """For each lane whose latest step was a fault, how long after its time in the plan this fault has struck."""
+        self.on_free_lane: Callable[[], None] = lambda: None
+        """Called when an open step gives up some of its lanes."""
+        self._is_failing_over = False
+        """Whether the latest step was a fault, and not a heal."""
+        self._is_ordered = schedule is not None and any(each.after for each in schedule.events)
 
     # The plan
 
     @property
     def planned_ns(self) -> int:
         """The present time of the plan. It stands still between two rounds."""
-        return self._settles_ns or self._world.now_ns() - self.lag_ns
+        return self._settles_ns or max(0, self._world.now_ns() - self.lag_ns)
 
     @property
     def remaining(self) -> Sequence[TimedFault]:
         """The planned faults and heals that have not begun."""
         return self.planned[self._invoked :]
 
+    def has_room(self) -> bool:
+        """Whether the next step of the plan may begin beside the open ones."""
+        if self._invoked >= len(self.planned):
+            return False
+        taken: list[Lane] = [lane for step in self._steps.values() for lane in step.lanes]
+        return self._fits_beside(self.planned[self._invoked], taken)
+
+    def _fits_beside(self, step: TimedFault, taken: Sequence[Lane]) -> bool:
+        # In a replay, only those steps overlap that did so in the original run.
+        may_overlap = (
+            self._overlaps and (self._test.schedule is None or step.overlaps) and not self._is_ordered
+        )
+        return may_overlap and {*taken}.isdisjoint(self._list_lanes(step.fault))
+
+    def _list_lanes(self, fault: Action) -> tuple[Lane, ...]:
+        return ALL if self._unfinished.concerns(fault) else list_lanes(fault)
+
     def prepare(self, op: Op) -> Op:
         """Returns the next planned fault with the nodes that it will hit. The history records it in this form."""
-        self._invoked += 1
-        return self._aim(op)
+        lanes = self._list_lanes(op.value)
+        key = lanes[0] if self._recorder.depth(NEMESIS) else None
+        step, self._invoked = _Step(self._invoked, lanes), self._invoked + 1
+        aimed = self._aim(msgspec.structs.replace(op, key=key))
+        self._steps[key] = step
+        return aimed
 
     async def invoke(self, op: Op, recorder: Recorder | None = None) -> Op:
+        step = self._steps[op.key]
+        _STEP.set(step)
+        ON_STRIKE.set(partial(self._free_lanes, step))
+        try:
+            if step.position >= len(self.planned) or not self._overlaps:
+                return await self._strike(op)
+            return await self._strike_on_time(op, step)
+        finally:
+            if self._steps.get(op.key) is step:  # the successor of an abandoned step may have begun
+                del self._steps[op.key]
+
+    async def _strike_on_time(self, op: Op, step: _Step) -> Op:
+        """If a fault has struck late, its heal waits as long. Otherwise, a slow machine would make faults shorter."""
+        present, *later = self.planned[step.position : step.position + 2]
+        lanes = list_lanes(op.value)
+        gap_ns = (later[0].time if later else self._test.time_ns) - present.time
+        if isinstance(present.fault, Pause) and later and later[0].fault == faults.undo(present.fault):
+            step.brief_ns = gap_ns if gap_ns < BRIEF_NS else None
+        if (late_ns := self._late_ns.pop(lanes[0], None)) is not None and isinstance(op.value, Heal):
+            await self._world.sleep(max(0, present.time + late_ns - self._world.now_ns()))
+        done = await self._strike(op, gap_ns)
+        if done.type == "ok" and isinstance(op.value, Disruption) and lanes != ALL:
+            self._late_ns[lanes[0]] = done.value.injected_ns - present.time
+        return done
+
+    def _free_lanes(self, step: _Step) -> None:
+        if step.lanes != ALL:
+            step.lanes = step.lanes[:1]
+            self.on_free_lane()
+
+    async def _strike(self, op: Op, gap_ns: int = 0) -> Op:
+        """Injects a fault, and looks at its effect. `gap_ns` is the planned time until the next step."""
         # Quiesce injects several heals, and each of them records the state itself.
         if not self._test.observes or isinstance(op.value, Quiesce):
             return await self._complete(op)
-        await self._end_looks()
-        is_inline = self._test.world.deterministic  # there, no look can delay a fault unevenly
-        async with self._turn:
+        async with self.looks.around(op, gap_ns):
             await self._unfinished.await_changes(self._world.now_ns())
-            if is_inline and self._world.now_ns() - self._looked_ns > RECENT_NS:
-                await self._record_state("before", op.index)
             done = await self._complete(op)
-            if is_inline and op.meta.get("family") != MAINTENANCE:  # a fault may be due at once
-                await self._record_state("after", op.index)
-        if not is_inline and (gap_ns := self._find_gap_ns()) >= LOOK_NS:
-            due_ns = op.time + gap_ns
-            self._looking = self._world.spawn(self._look_until(due_ns, op.index, gap_ns), name="look")
         if not isinstance(op.value, Disruption | EndCustom | SettleRing):
             # A fault has ended, so heals that it may have prevented get another chance.
             for heal in self._unfinished.take_failed_heals():
@@ -150,15 +218,27 @@ class Nemesis:
         """Continues with another plan from this planned time on."""
         self.planned = continue_plan(self.planned, self._invoked, other, now_ns)
 
+    def stretch_round(self, factor: float) -> None:
+        """Makes the next round last this many times as long. Its end stays, so it must begin with a greater lag."""
+        steps, end = split_round(self.remaining)
+        for at, step in enumerate(steps if end else (), self._invoked):
+            assert end is not None
+            self.planned[at] = msgspec.structs.replace(
+                step, time=end.time - int((end.time - step.time) * factor)
+            )
+
     async def settle(self, examine: Callable[[], Awaitable[Evidence]]) -> Evidence:
         """Records the step that ends a round. Heals what is broken, and then returns the result of `examine`."""
         step = self.remaining[0]
-        invocation = self._recorder.invoke(self.prepare(Op(NEMESIS, "invoke", "", None, step.fault)))
+        invocation = self._recorder.invoke(self._aim(Op(NEMESIS, "invoke", "", None, step.fault)))
+        self._invoked += 1
         self._settles_ns = step.time
         await self.heal_all()
         evidence = await examine()
         self._recorder.complete(invocation.complete_as("ok", evidence))
         self.victims.clear()
+        self._late_ns.clear()
+        self._is_failing_over = False
         self.lag_ns, self._settles_ns = self._world.now_ns() - step.time, 0
         return evidence
 
@@ -179,9 +259,16 @@ class Nemesis:
 
     def _upcoming(self) -> Sequence[TimedFault]:
         """Returns the present fault and the later ones, if they may begin before the present one has ended."""
-        planned, _ = split_round(self.planned[max(0, self._invoked - 1) :])  # a round waits for its nodes
+        step = _STEP.get()
+        position = step.position if step else max(0, self._invoked - 1)
+        planned, _ = split_round(self.planned[position:])  # a round waits for its nodes
         if not self._overlaps or not planned:
             return ()
+        # Steps in other lanes do not wait anyway. The last of them may leave a fault that keeps nodes from starting.
+        while step and step.lanes != ALL and len(planned) > 2 and not faults.takes_nodes(planned[2].fault):
+            if not self._fits_beside(planned[1], step.lanes[:1]):
+                break
+            planned = [planned[0], *planned[2:]]
         # A replay keeps the order of the events, so it waits for nodes that answered in time in the original run.
         return planned if self._test.schedule is None or planned[0].left_starting else ()
 
@@ -201,6 +288,8 @@ class Nemesis:
         disturbs = fault.family != MAINTENANCE
         if disturbs:
             self.administrator.note_fault(is_active=True)
+            self.failover_ns = max(self.failover_ns, self._recorder.take_silence_ns() * self._is_failing_over)
+            self._is_failing_over = isinstance(fault, Disruption)
         if isinstance(fault, Disruption) and disturbs:
             self.victims += [node for node in nodes_in(fault) if node in self._world.nodes]
             if not faults.is_instant(fault):  # even an injection that fails may break something
@@ -214,7 +303,7 @@ class Nemesis:
         finally:
             if disturbs:
                 self.completed_ns = self._world.now_ns()
-                self.administrator.note_fault(is_active=bool(self.standing))
+                self.administrator.note_fault(is_active=bool(self.standing) or len(self._steps) > 1)
                 self.administrator.end_repeats()
         meta: dict[str, Any] = {LEFT_STARTING: True} if self._unfinished else {}
         return op.complete_as("ok", evidence, **meta)
@@ -232,6 +321,8 @@ class Nemesis:
                 raise AssertionError("the runner ends rounds")
             case Restart():
                 return await self._unfinished.restart(fault)
+            case Pause(nodes) if nodes and (step := _STEP.get()) and step.brief_ns is not None:
+                return await self._world.inject(fault, self._world.now_ns() + step.brief_ns)
             case SettleRing():
                 return await self._unfinished.settle(fault)
             case Join() | Leave() | Replace():
@@ -272,7 +363,8 @@ class Nemesis:
         broken = self._broken.get(kind)
         if broken is None or (nodes_in(heal) and broken.isdisjoint(nodes_in(heal))):
             return
-        self.ended_ns = evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns
+        ended_ns = evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns
+        self.ended_ns = max(self.ended_ns, ended_ns)
         if evidence.verified:
             broken -= {*nodes_in(heal)}
             if not broken:
@@ -287,7 +379,7 @@ class Nemesis:
 
     async def heal_all(self) -> None:
         """Ends all faults. Repeats heals of the user's own code for a while, if they do not end their faults."""
-        await self._end_looks()
+        await self.looks.end_gap()
         for general in faults.healers(self.families, self._world.nodes, self._supporting):
             if (broken := self._broken.get(_for_nodes(general, ()))) is None:
                 continue
@@ -329,58 +421,9 @@ class Nemesis:
     async def _inject(self, fault: Action) -> Op:
         """Injects and records a fault that was not planned. Returns the completed operation."""
         invocation = self._recorder.invoke(self._aim(Op(NEMESIS, "invoke", "heal", None, fault)))
-        done = await self.invoke(invocation)
+        done = await self._strike(invocation)
         self._recorder.complete(done)
         return done
-
-    # The state of the cluster
-
-    async def record_state(self) -> None:
-        """Records the state of all nodes and links. Does nothing while a fault is being injected."""
-        if not self._turn.locked():
-            async with self._turn:
-                await self._record_state("now")
-
-    async def idle(self) -> None:
-        """Waits until the observation that is in progress has ended."""
-        await self._end_looks()
-        async with self._turn:
-            pass
-
-    def _find_gap_ns(self) -> int:
-        """Returns the planned time from the present fault or heal to the next. It is 0 if the present one is not planned."""
-        if self._recorder.depth(NEMESIS) > 1 or self._recorder.phase != "safety" or not self._invoked:
-            return 0
-        present, *later = self.planned[self._invoked - 1 : self._invoked + 1]
-        return (later[0].time if later else self._test.time_ns) - present.time
-
-    async def _look_until(self, due_ns: int, fault: int, gap_ns: int) -> None:
-        """Records the state right after a fault, and again shortly before the next one is due."""
-        async with self._turn:
-            await self._record_state("after", fault)
-        if gap_ns < 2 * LOOK_NS:
-            return
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._is_due.wait(), (due_ns - LOOK_NS - self._world.now_ns()) / 1e9)
-        async with self._turn:
-            await self._record_state("now")
-
-    async def _end_looks(self) -> None:
-        """Waits for the looks between two faults. A slow machine must not leave them out, because they are evidence."""
-        looking, self._looking = self._looking, None
-        if looking is not None:
-            self._is_due.set()
-            try:
-                await looking
-            finally:
-                self._is_due.clear()
-
-    async def _record_state(self, when: When, fault: int | None = None) -> None:
-        state = await self._world.cluster_state()
-        meta: dict[str, Any] = {"when": when} if fault is None else {"when": when, "fault": fault}
-        invocation = self._recorder.invoke(Op(PROBE, "invoke", "cluster-state", meta=meta))
-        self._recorder.complete(invocation.complete_as("ok", state, **meta))
-        self._looked_ns = self._world.now_ns()
 
 
 def _for_nodes(heal: Heal, nodes: tuple[str, ...]) -> Heal:

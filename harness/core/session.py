@@ -144,7 +144,7 @@ class Session:
                     for node in self.world.nodes
                 ]
             yield
-            await self.nemesis.idle()
+            await self.nemesis.looks.idle()
             self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
         finally:
             for task in sampling:
@@ -240,7 +240,7 @@ def open_session(
         journal=journal,
         recorder=recorder,
         inspector=inspector,
-        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families),
+        nemesis=Nemesis(cluster, inspector, recorder, draw, planned, families, keys.name_now),
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,

@@ -124,7 +124,9 @@ async def perform(
     """Performs the first operations of a workload one after another. Raises Wrong if they fail or break a guarantee."""
     kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
     worker = Worker(
-        lambda *_: workload.invoker(connection, 0, options), Recorder(kept, time.monotonic_ns), []
+        lambda _process, _node: workload.invoker(connection, 0, options),
+        Recorder(kept, time.monotonic_ns),
+        [],
     )
     client = OwnClient(worker, [connection.node], lambda: 0)
     tried, succeeded = set[str](), set[str]()

@@ -28,6 +28,8 @@ class Targets:
     single: Mapping[str, Callable[[], str]] = field(default_factory=dict[str, Callable[[], str]])
     """Maps the targets LEADER and LAST to functions. Each returns the node that its target means now, or "" if this
     node is unknown."""
+    name_key: Callable[[str], str] = lambda key: key
+    """Returns the name under which clients use a key now, such as `k0-w17` for `k0`."""
 
     def __post_init__(self) -> None:
         self._keys = sorted(
@@ -96,8 +98,9 @@ class Targets:
 
     async def look(self) -> None:
         """Asks the database where the keys are that the planned faults aim at."""
-        if self._keys and (found := await self.inspector.find_replicas(self._keys)) is not None:
-            self.replicas = {primaries_of(key): tuple(nodes) for key, nodes in found.items()}
+        planned = {self.name_key(key): key for key in self._keys}
+        if planned and (found := await self.inspector.find_replicas([*planned])) is not None:
+            self.replicas = {primaries_of(planned[key]): tuple(nodes) for key, nodes in found.items()}
 
     async def watch(self) -> None:
         """Calls `look` at regular intervals, until this task is cancelled."""

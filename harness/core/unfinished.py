@@ -40,6 +40,10 @@ class Unfinished:
     def __bool__(self) -> bool:
         return bool(self._starting or self._changing)
 
+    def concerns(self, fault: Action) -> bool:
+        """Whether the step of this fault may have to go on with unfinished work, which can change any node."""
+        return bool(self._changing or self._failed or (self._starting and takes_nodes(fault)))
+
     async def make_room_for(self, fault: Action) -> None:
         """Waits before a fault that takes nodes away, so that too few nodes do not remain by accident."""
         await self.await_changes(self._patience_ns())

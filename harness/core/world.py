@@ -216,7 +216,7 @@ class RunningWorld(Protocol):
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         """Injects a fault or a heal, and returns what was seen before and after it. Raises Unsupported if it cannot.
 
-        Waits for restarted nodes until `until_ns` at the latest.
+        Waits for restarted nodes until `until_ns` at the latest. Real nodes end a pause with such a time by themselves.
         """
         ...
 
@@ -310,6 +310,10 @@ State = Literal["running", "paused", "dead"]
 
 IN_BACKGROUND = ContextVar("in_background", default=False)
 """Whether the current task runs beside the nemesis, as maintenance does."""
+
+
+ON_STRIKE = ContextVar[Callable[[], None]]("on_strike", default=lambda: None)
+"""A world may call this during `inject`, as soon as only the proof is left. Further steps can then begin (core/lanes.py)."""
 
 
 class NodeControl(Protocol):

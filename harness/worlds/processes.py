@@ -14,7 +14,7 @@ import msgspec
 
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
-from sunder.harness.core.world import State
+from sunder.harness.core.world import ON_STRIKE, State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence
@@ -199,6 +199,7 @@ async def restart(nodes: Sequence[Controlled], now_ns: Callable[[], int], until_
     before = await states(nodes)
     await concurrently(node.launch() for node in nodes if before[node.name] == "dead")
     injected_ns = now_ns()
+    ON_STRIKE.get()()
     awaited = [node for node in nodes if before[node.name] != "paused"]
     problems = await from_each(awaited, lambda node: _recovers(node, until_ns, now_ns))
     after: dict[str, object] = dict(before)

@@ -7,6 +7,7 @@ from cluster import SECOND, Cluster
 from worlds import NODES, everywhere
 
 from sunder.harness.core.transport import Refused, Silence
+from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import Kill, Partition, Pause, Restart, Resume, Stop, Throttle
 from sunder.nemeses.partition import block_links
 from sunder.nemeses.series import crash_loop, rolling_restart
@@ -68,6 +69,14 @@ async def test_a_throttled_node_keeps_clients_waiting(c: Cluster) -> None:
     await c.world.sleep(SECOND)
     assert await longest_ns() < throttled_ns / 2
     assert (await c.world.inject(Pause(("n2",)))).before == {"n2": "running"}, "nobody pauses it any more"
+
+
+@everywhere
+async def test_real_nodes_end_a_brief_pause_by_themselves(c: Cluster) -> None:
+    paused = await c.world.inject(Pause(("n2",)), c.world.now_ns() + SECOND // 100)
+    assert (paused.verified, paused.after) == (True, {"n2": "paused"})
+    resumed = await c.world.inject(Resume(("n2",)))
+    assert resumed.before == {"n2": "running" if isinstance(c.world, NodesWorld) else "paused"}
 
 
 @pytest.mark.proves("pause", "resume")

@@ -98,10 +98,9 @@ async def read_preloaded(session: Session) -> None:
             for state in ("intact", "lost", "changed")
         )
         error = next((done.error or "" for done in tried if not is_ok(done)), "")
+        asked = next((done.node for done in reversed(tried) if done.node), node)
         found = ReadBack(len(sample), len(intact), lost, changed, error)
-        session.recorder.observe(
-            "preload", msgspec.to_builtins(found), node=(tried and tried[-1].node) or node
-        )
+        session.recorder.observe("preload", msgspec.to_builtins(found), node=asked)
 
     await asyncio.gather(*map(read, readers))
 

@@ -19,7 +19,7 @@ async def read_final_state(session: Session, new_key: str) -> None:
     await _read(session, await _read_through_every_node(session, keys), READER, session.world.nodes)
     await session.inspector.after_final_reads()
     if not session.test.world.simulated:
-        await session.nemesis.record_state()  # a node may have exited since the recovery
+        await session.nemesis.looks.look()  # a node may have exited since the recovery
 
 
 async def _read_through_every_node(session: Session, keys: Sequence[str]) -> list[str]:

@@ -11,7 +11,7 @@ from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.following import is_long
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.plan import plan_faults
-from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns, is_down
+from sunder.harness.core.rounds.service import OUTAGE_OPERATIONS, ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
 from sunder.harness.core.workers.placement import find_obstacle, uses_pool
 from sunder.harness.core.workers.pool import Pool
@@ -40,6 +40,9 @@ LATENESS_NS_MAX = 750 * MS
 LATENESS_SHARE = 0.15
 """How late a fault on real nodes may be before it delays the later ones: this share of the interval, but at most this
 time. Each injection takes a moment."""
+
+FAILOVERS, STRETCH_MAX = 2, 2.0
+"""On real nodes, the interval between faults grows to this many failover times, but at most by this factor."""
 
 TICK_NS = 1
 """A step waits this long after the answer that it has waited for. Otherwise, a replay could change their order."""
@@ -96,7 +99,9 @@ class Load:
             nemesis_grace_ns=GRACE_NS + test.recovery_ns,
             is_unpaced=test.rate == math.inf and test.schedule is None,
             stopping=session.stopping,
+            nemesis_has_room=session.nemesis.has_room,
         )
+        session.nemesis.on_free_lane = self._interpreter.wake
 
     async def aclose(self) -> None:
         """Ends all clients at once, even after an error."""
@@ -138,6 +143,7 @@ class Load:
         if self._interpreter.is_stopped or (self.rounds and not self.has_more_rounds):
             return False
         self.rounds += 1
+        self._nemesis.stretch_round(self._find_stretch())
         if self._test.schedule is not None:
             await self._interpreter.advance(self._delay(self._replay_round(self._test.schedule)))
         elif not await self._await_service():
@@ -201,6 +207,17 @@ class Load:
             self._interpreter.generator = self._make_round()
 
     # One round
+
+    def _find_stretch(self) -> float:
+        """Returns by what factor the next round must be longer than planned, so that its faults outlast a failover."""
+        test, failover_ns = self._test, self._nemesis.failover_ns
+        # A soak must end in time, and at a low rate the pauses of clients look like outages.
+        is_free = test.has_own_rounds and not (
+            test.schedule or test.world.deterministic or self.is_continuous
+        )
+        if not is_free or failover_ns < OUTAGE_OPERATIONS * SECOND / test.rate:
+            return 1
+        return min(max(1, FAILOVERS * failover_ns / test.interval_ns), STRETCH_MAX)
 
     async def _await_service(self) -> bool:
         """Lets clients work until they are served, and moves the round's faults behind that. False if they are not served.

@@ -156,6 +156,6 @@ class Observation:
             await session.world.sleep(OBSERVE_EVERY_NS)
             turn += 1
             if self._goes_on and regularly and turn % STATE_EVERY_OBSERVATIONS == 0:
-                await session.nemesis.record_state()
+                await session.nemesis.looks.look()
             session.report_progress()
             self._load.continue_with_next_seed()

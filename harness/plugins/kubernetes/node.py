@@ -151,9 +151,10 @@ class PodNode(RunningNode):
         self._deleted.add(self._seen.uid if self._seen else self._uid)
         self._cause = self._cause or DELETED_POD
 
-    async def _send(self, name: Signal) -> None:
-        hit = str(self.pid) if name == "TERM" else "$tree"
-        await self.remote.run(f"{{ {TREE} tree {self.pid}; kill -{name} {hit}; }} 2>/dev/null")
+    def _define_send(self) -> str:
+        # Like Kubernetes, send SIGTERM only to the first process.
+        send = f"if [ $1 = TERM ]; then kill -TERM {self.pid}; else kill -$1 $tree; fi"
+        return f"{TREE} tree {self.pid}; send() {{ {send}; }};"
 
     async def stays_dead(self) -> bool:
         return False  # Kubernetes starts it again

@@ -234,6 +234,22 @@ class ContainerNode(RunningNode):
             # `state` shows whether the fault took effect.
             self.obstacle = str(trouble.explanation)
 
+    async def pause_for(self, seconds: float) -> State:
+        def hold(api: Any) -> State:
+            api.pause(self.container)
+            end = time.monotonic() + seconds
+            try:
+                is_paused = api.inspect_container(self.container)["State"]["Paused"]
+                time.sleep(max(0, end - time.monotonic()))
+            finally:
+                api.unpause(self.container)
+            return "paused" if is_paused else "running"
+
+        try:
+            return await self._ask(hold)
+        except docker.errors.APIError:  # the container has stopped
+            return await self.state()
+
     async def state(self) -> State:
         seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
         # While the engine waits before it restarts a container, the container counts as running, but has no process.

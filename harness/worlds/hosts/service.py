@@ -113,10 +113,13 @@ class ServiceNode(RunningNode):
 
     async def _send(self, name: Signal) -> None:
         if name != "TERM":
-            await self.remote.run(f"{{ {TREE} tree {self.pid}; kill -{name} $tree; }} 2>/dev/null")
+            await super()._send(name)
         if name in ("KILL", "TERM"):
             # Stop the service too, because the service manager might restart a killed program immediately.
             await self._manage(self.program.stop)
+
+    def _define_send(self) -> str:
+        return f"{TREE} tree {self.pid}; send() {{ kill -$1 $tree; }};"
 
     async def stays_dead(self) -> bool:
         return False  # the service manager may start it again

@@ -528,18 +528,34 @@ class RunningNode:
         await self._send(name)
 
     async def _send(self, name: Signal) -> None:
-        """Signals the program's process group. Some programs start the database outside this group, so the process that
+        await self.remote.run(f"{{ {self._define_send()} send {name}; }} 2>/dev/null")
+
+    def _define_send(self) -> str:
+        """Returns bash code that lists the program's processes in `tree`, and defines the function `send SIGNAL`.
+
+        It signals the program's process group. Some programs start the database outside this group, so the process that
         serves clients and its children also get the signal.
 
         No process gets it twice. A second SIGTERM ends many programs at once, and hides how they shut down.
         """
         listening = f"$(ss -Hltnp 'sport = :{self.program.port}' | grep -o 'pid=[0-9]*')"
-        await self.remote.run(
-            f"{{ {TREE} for each in {listening}; do tree ${{each#pid=}}; done; outside=; "
+        return (
+            f"{TREE} for each in {listening}; do tree ${{each#pid=}}; done; outside=; "
             "for each in $(printf '%s\\n' $tree | sort -u); do read -r line </proc/$each/stat && set -- ${line##*) } && "
             f'[ "$3" != {self.pid} ] && [ $each != {self.pid} ] && outside+=" $each"; done; '
-            f"kill -{name} -- -{self.pid} || kill -{name} {self.pid}; kill -{name} $outside; }} 2>/dev/null"
+            f"send() {{ kill -$1 -- -{self.pid} || kill -$1 {self.pid}; kill -$1 $outside; }};"
         )
+
+    async def pause_for(self, seconds: float) -> State:
+        """Pauses the program, and lets its own machine resume it. Returns its state during this time."""
+        look = f"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
+        reply = await self.remote.run(
+            f"{{ {self._define_send()} send STOP; "
+            f"for ((turn = 0; turn < 1000; turn++)); do {look}; [[ $seen == *[^TtZ]* ]] || break; sleep 0.001; done; "
+            f"sleep {seconds:.4f}; {look}; send CONT; echo $seen; }} 2>/dev/null"
+        )
+        letters = {*reply.output.strip().upper()} - {"Z"}
+        return "dead" if not letters else "paused" if letters == {"T"} else "running"
 
     async def state(self) -> State:
         """Returns the state of the process and its children.

@@ -57,7 +57,7 @@ from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce, Settle
 from sunder.nemeses.point import PointFault, PowerLossAtPoint
-from sunder.nemeses.process import Kill, PowerLoss, ProcessFault, Restart
+from sunder.nemeses.process import Kill, Pause, PowerLoss, ProcessFault, Restart, Resume
 from sunder.nemeses.target import nodes_in
 
 T = TypeVar("T")
@@ -66,6 +66,9 @@ SCRAPE_NS = 1_000_000_000
 
 LAST_ANSWER_S = 10.0
 """How long to wait for each node at the end of a run."""
+
+FRESH_S = 0.1
+"""A fault needs no look at all processes if the last one has ended less than this time ago."""
 
 SETTLE_S = 0.5
 """The minimum time from the last request until the last look at the processes, because a request may cause an exit."""
@@ -114,7 +117,10 @@ class NodesWorld:
         self._mechanisms: list[Mechanism] = []
         self._tasks: set[asyncio.Task[Any]] = set()
         self._transports: WeakSet[NodeTransport] = WeakSet()
-        self._one_fault = asyncio.Lock()
+        self._noticing = asyncio.Lock()
+        self._noticed = 0.0
+        self._injections = 0
+        """The number of injections in progress. The nemesis decides which may overlap (core/lanes.py)."""
         self._started_ns: int | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
@@ -245,9 +251,16 @@ class NodesWorld:
         await self._processes.put_back(node)
         node.lacks_faults = False
 
-    async def _notice_restarts(self) -> None:
+    async def _notice_restarts(self, fresh_s: float = 0) -> None:
         """Records exits. Injects the active faults again on nodes that an engine or a service manager has restarted."""
-        await from_each(self._nodes.values(), _notice_exits)
+        async with self._noticing:
+            if time.monotonic() >= self._noticed + fresh_s:
+                await from_each(self._nodes.values(), _notice_exits)
+                self._noticed = time.monotonic()
+            if not self._injections:  # otherwise, the active faults are just changing
+                await self._put_back_where_lacking()
+
+    async def _put_back_where_lacking(self) -> None:
         for node in self._nodes.values():
             if node.lacks_faults:
                 with contextlib.suppress(NodeProblem):  # the next call tries again
@@ -404,16 +417,15 @@ class NodesWorld:
 
         This takes about 300 ms longer if a link is broken although no fault has cut it.
         """
-        if not self._one_fault.locked():  # an injection may take minutes, for example while a node starts
-            async with self._one_fault:
-                await self._notice_restarts()
+        if not self._injections:
+            await self._notice_restarts()
         return await observe(self._nodes, self._mechanisms)
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:
         settled = time.monotonic() + SETTLE_S * recovered
         down = await from_each(self._nodes.values() if recovered else (), _down)
         await asyncio.sleep(max(0, settled - time.monotonic()))
-        async with self._one_fault:
+        async with self._noticing:
             unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
         down = {name: problem for name in self._all if (problem := down.get(name) or unseen[name])}
         return alarms.Processes(
@@ -453,9 +465,10 @@ class NodesWorld:
         return always.get(family) or self.provider.support(family)
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-        """Injects a fault. If another injection is in progress, waits for it first.
+        """Injects a fault.
 
-        After a restart, waits until the nodes answer, or until the time `until_ns`.
+        After a restart, waits until the nodes answer, or until the time `until_ns`. A pause with such a time ends by
+        itself, and lasts as long as is left until then.
 
         Raises Unsupported if the nodes do not support the fault, and NodeProblem if the injection fails.
         """
@@ -463,22 +476,51 @@ class NodesWorld:
             if self._clients is None:
                 raise Unsupported("the clients have no processes of their own: add --nemesis client")
             return await self._clients.inject(fault, self.now_ns)
-        async with self._one_fault:
+        hold_ns = until_ns - self.now_ns()
+        # Looking at all nodes takes longer than some faults are meant to last. So these heals do that afterwards.
+        is_urgent = isinstance(fault, Restart | Resume) and not any(
+            n.lacks_faults for n in self._nodes.values()
+        )
+        if not is_urgent:
+            await self._notice_restarts(FRESH_S)
+        self._injections += 1
+        try:
+            if isinstance(fault, Pause) and until_ns != NEVER:
+                evidence = await self._pause_briefly([self._nodes[name] for name in fault.nodes], hold_ns)
+            else:
+                evidence = await self._inject(fault, until_ns)
+        finally:
+            self._injections -= 1
+        if is_urgent:
             await self._notice_restarts()
-            if isinstance(fault, Restart):
-                members = tuple(name for name in fault.nodes if not self._nodes[name].has_left)
-                fault = msgspec.structs.replace(fault, nodes=members)
-            if isinstance(fault, Restart) and fault.upgraded:
-                return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
-            if isinstance(fault, ProcessFault):
-                return await self._processes.inject(fault, until_ns)
-            if isinstance(fault, DatabaseFault | Quiesce | Settle):
-                raise by_others(fault)
-            assert set(nodes_in(fault)) <= self._nodes.keys(), fault
-            if isinstance(fault, PointFault):
-                return await self._strike_point(fault)
-            # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
-            return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
+        return evidence
+
+    async def _inject(self, fault: Action, until_ns: int) -> Evidence:
+        if isinstance(fault, Restart):
+            members = tuple(name for name in fault.nodes if not self._nodes[name].has_left)
+            fault = msgspec.structs.replace(fault, nodes=members)
+        if isinstance(fault, Restart) and fault.upgraded:
+            return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
+        if isinstance(fault, ProcessFault):
+            return await self._processes.inject(fault, until_ns)
+        if isinstance(fault, DatabaseFault | Quiesce | Settle):
+            raise by_others(fault)
+        assert not isinstance(fault, ClientFault) and set(nodes_in(fault)) <= self._nodes.keys(), fault
+        if isinstance(fault, PointFault):
+            return await self._strike_point(fault)
+        # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
+        return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
+
+    async def _pause_briefly(self, nodes: list[RunningNode], hold_ns: int) -> Evidence:
+        """Lets each node's machine end a pause, because a second command from here would come too late."""
+        before = await states(nodes)
+        running, injected_ns = [node for node in nodes if before[node.name] == "running"], self.now_ns()
+        during = before | await from_each(running, lambda node: node.pause_for(max(0, hold_ns) / 1e9))
+        verified = "running" not in during.values() and any(during[node.name] == "paused" for node in running)
+        mechanism = (
+            f"{nodes[0].mechanisms['STOP']}, and after {hold_ns / 1e6:.0f} ms {nodes[0].mechanisms['CONT']}"
+        )
+        return Evidence(verified, mechanism, injected_ns, self.now_ns(), {**before}, {**during})
 
     async def _strike_point(self, fault: PointFault) -> Evidence:
         """Holds a thread at a point. Ends the process as other faults do, so that the same rules judge its exit."""

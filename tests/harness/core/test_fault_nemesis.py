@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, ClassVar, cast
 
 import pytest
 from building import open_cluster
 from scenes import scene
 from sim_toy import in_simulator, world
+from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.core.nemesis import Nemesis
+from sunder.harness.core.session import open_session
 from sunder.harness.core.targets import Targets
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.generator import draws
@@ -32,6 +35,7 @@ from sunder.nemeses.fault import (
 )
 from sunder.nemeses.partition import block_links
 from sunder.nemeses.plan import undo
+from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.nemeses.target import LAST, LEADER, nodes_in
 
 K = "primaries of k"
@@ -177,3 +181,22 @@ async def test_without_a_limit_nothing_is_refused(w: SimWorld) -> None:
     nemesis = nemesis_of(w, unrestricted=True)
     for node in w.nodes:
         assert (await done(nemesis, Wipe((node,))))[1].type == "ok"
+
+
+def test_a_fault_aimed_at_a_key_follows_it_to_its_newest_generation() -> None:
+    asked: list[str] = []
+
+    class Finder(sunder.Inspector):
+        async def find_replicas(self, keys: Sequence[str]) -> dict[str, list[str]]:
+            asked.extend(keys)
+            return {key: ["n2"] for key in keys}
+
+    planned = [TimedFault(0, Kill(("primaries of k0", "primaries of k1")))]
+    session = open_session(open_cluster(Toy(), VirtualWorld(), schedule=Schedule()))
+    for process, key in enumerate(["k0", "k1-w0", "k1-w1"]):
+        session.recorder.invoke(Op(process, "invoke", "put", key, process))
+    finder = Finder(session.cluster, session.recorder)
+    targets = Targets(session.world, draws(0), finder, planned, name_key=session.keys.name_now)
+    session.world.run(targets.look())
+    assert asked == ["k0", "k1-w1"]
+    assert targets.replicas["primaries of k1"] == ("n2",)

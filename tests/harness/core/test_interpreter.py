@@ -18,7 +18,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.session import open_session
-from sunder.harness.core.world import Unsupported
+from sunder.harness.core.world import ON_STRIKE, Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
     MS,
@@ -109,7 +109,7 @@ class Scene:
         return _Client(self, process)
 
     async def interpret(self, gen: Generator, **more: Any) -> list[str]:
-        return await Interpreter(
+        interpreter = Interpreter(
             self.world,
             gen,
             self.open,
@@ -117,8 +117,13 @@ class Scene:
             self.recorder,
             concurrency=self.concurrency,
             draw=draws(7),
+            nemesis_has_room=self.nemesis.has_room,
             **more,
-        ).run()
+        )
+        self.nemesis.on_free_lane = interpreter.wake
+        errors = await interpreter.run()
+        await self.nemesis.looks.idle()
+        return errors
 
     def run(self, gen: Generator, **more: Any) -> History:
         """Runs the generator and returns the history. Fails if the harness reports an error."""
@@ -623,6 +628,7 @@ class Slow(VirtualWorld):
 
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         if isinstance(fault, Restart):
+            ON_STRIKE.get()()
             await self.sleep(max(0, min(until_ns, 10 * SECOND) - self.now_ns()))
         is_ready = self.now_ns() >= 10 * SECOND
         self.struck.append((fault, self.now_ns() // SECOND))
@@ -652,8 +658,8 @@ def test_only_faults_that_take_nodes_away_wait_until_restarted_nodes_answer() ->
         (cut, 3),
         (first, 8),
         (kill, 8),
+        (heal, 8),
         (Restart(("n2",)), 10),
-        (heal, 10),
     ]
 
 

@@ -19,7 +19,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import nemesis
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.nemesis import RECENT_NS, Nemesis
+from sunder.harness.core.looks import RECENT_NS, Looks
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
@@ -156,9 +156,9 @@ def test_the_cluster_state_is_recorded_around_every_fault_and_regularly() -> Non
 def test_recording_the_cluster_state_does_not_change_a_simulated_run(monkeypatch: pytest.MonkeyPatch) -> None:
     watched = run(nemesis="partition,clock")
 
-    async def unseen(*_: object) -> None: ...
+    async def unseen(*_: object, **__: object) -> None: ...
 
-    monkeypatch.setattr(Nemesis, "_record_state", unseen)
+    monkeypatch.setattr(Looks, "_look", unseen)
     unwatched = run(nemesis="partition,clock")
     assert watched.recorded.trace == unwatched.recorded.trace
     assert [(o.time, o.process, o.f, o.value) for o in watched.history.events if o.f != "cluster-state"] == [

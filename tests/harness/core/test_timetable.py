@@ -1,0 +1,176 @@
+"""On real nodes, faults strike at their planned times, and are proved beside each other."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+import pytest
+from building import open_cluster, run_load
+from virtual_world import VirtualWorld
+
+import sunder
+from sunder.harness.core.rounds.load import Load
+from sunder.harness.core.session import Session, open_session
+from sunder.harness.core.world import ON_STRIKE
+from sunder.history.cluster_state import ClusterState
+from sunder.history.generator import MS, NEVER, SECOND
+from sunder.history.history import History
+from sunder.history.journal import read_journal
+from sunder.nemeses import PAUSE
+from sunder.nemeses.fault import Action, Evidence, Pause, Resume, tag_of
+from sunder.nemeses.schedule import Schedule
+
+
+class Timed(VirtualWorld):
+    """Some steps need some seconds before they strike, or for their proofs. `struck` has the time of each."""
+
+    def __init__(self, before: Mapping[str, float] = {}, after: Mapping[str, float] = {}) -> None:
+        super().__init__()
+        self._before, self._after = before, after
+        self.struck: list[tuple[str, float]] = []
+        self.paused_ns = NEVER
+
+    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
+        name = tag_of(fault)
+        if isinstance(fault, Pause) and until_ns != NEVER:
+            name += f" for {(until_ns - self.now_ns()) // MS} ms"
+        await self.sleep(int(self._before.get(name, 0) * SECOND))
+        injected_ns = self.now_ns()
+        self.struck.append((name, round(injected_ns / SECOND, 3)))
+        if isinstance(fault, Pause | Resume):
+            self.paused_ns = injected_ns if isinstance(fault, Pause) else NEVER
+        ON_STRIKE.get()()
+        await self.sleep(int(self._after.get(name, 0) * SECOND))
+        return Evidence(True, "", injected_ns, self.now_ns())
+
+
+def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Session:
+    class Client(sunder.Client):
+        timeout_seconds = 0
+
+        async def open(self, node: sunder.Node) -> None: ...
+
+        async def close(self) -> None: ...
+
+        async def write(self, key: str, value: Any = None) -> None:
+            await world.sleep(MS)
+            if 0 <= world.now_ns() - world.paused_ns < failover_seconds * SECOND:
+                raise sunder.Definite("no leader")
+
+        read = write
+
+    database = type("Toy", (sunder.Database,), {"client": Client})()
+    return open_session(open_cluster(database, world, **{"time_seconds": 8, "rate": 50, **settings}))
+
+
+def play(world: Timed, faults: str | Schedule) -> History:
+    chosen = {"script": sunder.FaultScript(faults)} if isinstance(faults, str) else {"schedule": faults}
+    session = prepare(world, concurrency=2, **chosen)
+
+    async def main() -> None:
+        await run_load(session)
+        await session.nemesis.looks.idle()
+
+    world.run(main())
+    assert not session.errors
+    return read_journal(session.journal.bytes())
+
+
+BOTH = """
+- {at: 1s, fault: kill, nodes: n1, for: 1s}
+- {at: 3s, fault: partition, shape: isolate, nodes: n2, for: 1s}
+"""
+ON_TIME = [("kill", 1), ("restart", 2), ("partition", 3), ("heal-partition", 4)]
+
+
+def test_a_slow_restart_does_not_delay_a_partition_and_is_still_proved() -> None:
+    world = Timed(after={"restart": 5})
+    history = play(world, BOTH)
+    assert world.struck == ON_TIME
+    assert [(op.f, op.type, op.end_ns // SECOND, op.parent) for op in history.nemesis] == [
+        ("kill", "ok", 1, None),
+        ("restart", "ok", 7, None),
+        ("partition", "ok", 3, None),
+        ("heal-partition", "ok", 4, None),
+    ]
+
+
+def test_steps_are_recorded_in_the_order_in_which_they_complete() -> None:
+    history = play(Timed(after={"restart": 1.5, "partition": 1}), BOTH)
+    restart, partition = history.nemesis[1:3]
+    assert restart.index < partition.index < restart.end < partition.end
+
+
+@pytest.mark.parametrize(("original_seconds", "times"), [(5, [1, 2, 3, 4]), (0, [1, 2, 7, 8])])
+def test_a_replay_overlaps_only_the_steps_that_overlapped(original_seconds: int, times: list[int]) -> None:
+    history, world = play(Timed(after={"restart": original_seconds}), BOTH), Timed(after={"restart": 5})
+    faults = Schedule.from_history(history.with_events(history.events, with_clients(history))).faults
+    play(world, Schedule(concurrency=2, faults=faults))
+    assert [seconds for _, seconds in world.struck] == times
+
+
+def with_clients(history: History) -> Any:
+    return msgspec.structs.replace(history.header, config={"concurrency": 2})
+
+
+def test_a_kill_waits_for_the_proof_of_a_partition_because_it_would_spoil_it() -> None:
+    world = Timed(after={"partition": 0.5})
+    play(world, "[{at: 1s, fault: partition, shape: isolate, nodes: n2}, {at: 1.1s, fault: kill, nodes: n1}]")
+    assert world.struck == [("partition", 1), ("kill", 1.5)]
+
+
+def test_a_fault_that_strikes_late_keeps_its_length() -> None:
+    world = Timed(before={"pause": 0.4})
+    play(world, "- {at: 1s, fault: pause, nodes: n1, for: 0.5s}")
+    assert world.struck == [("pause", 1.4), ("resume", 1.9)]
+
+
+def test_the_machine_of_a_node_ends_a_brief_pause() -> None:
+    world = Timed()
+    play(world, "- {at: 1s, fault: pause, nodes: n1, for: 7ms}")
+    assert [name for name, _ in world.struck] == ["pause for 7 ms", "resume"]
+
+
+def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
+    class Slow(Timed):
+        async def cluster_state(self) -> ClusterState:
+            began_ns = self.now_ns()
+            await self.sleep(400 * MS)
+            return ClusterState(silent=(str(began_ns // MS),))
+
+    history = play(Slow(after={"restart": 1.2}), BOTH)
+    [look] = [
+        look
+        for look in history.select_observations("cluster-state")
+        if look.meta.get("fault") == history.nemesis[2].index
+    ]
+    assert look.value["silent"] == ["3400"]
+
+
+def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
+    def list_pauses(failover_seconds: float) -> list[float]:
+        world = Timed()
+        session = prepare(
+            world, failover_seconds, faults=[PAUSE], nemesis_interval_seconds=1, time_seconds=20, seed=1
+        )
+
+        async def examine() -> Evidence:
+            return Evidence(True, "", 0, 0)
+
+        async def main() -> None:
+            load = Load(session)
+            await load.start(lambda faults: faults)
+            while await load.run_round():
+                await session.nemesis.settle(examine)
+            await load.finish()
+
+        world.run(main())
+        return [end - begin for (name, begin), (_, end) in pairwise(world.struck) if name == "pause"]
+
+    quick, slow = list_pauses(0.1), list_pauses(0.75)
+    assert len(quick) == len(slow) > 10
+    assert slow[0] == pytest.approx(quick[0], abs=0.01)
+    assert slow[-2] / quick[-2] == pytest.approx(1.5, abs=0.15)
