@@ -91,7 +91,8 @@ class Nemesis:
         """When a fault last ended, and when the latest fault or heal completed."""
         self.lag_ns = 0
         """How far the run is behind its plan, because of the checks between its rounds."""
-        self._settles_ns = 0
+        self._settles_ns = self._settled_ns = 0
+        """The planned ends of the round that is settling, and of the latest one."""
         self.failover_ns = 0
         """The longest time so far in which no client was served, and which has ended before any heal."""
         self.victims: list[str] = []
@@ -131,8 +132,8 @@ class Nemesis:
 
     @property
     def planned_ns(self) -> int:
-        """The present time of the plan. It stands still between two rounds."""
-        return self._settles_ns or max(0, self._world.now_ns() - self.lag_ns)
+        """The present time of the plan. It stands still between two rounds, and at the start of a stretched one."""
+        return self._settles_ns or max(self._settled_ns, self._world.now_ns() - self.lag_ns)
 
     @property
     def remaining(self) -> Sequence[TimedFault]:
@@ -232,7 +233,7 @@ class Nemesis:
         step = self.remaining[0]
         invocation = self._recorder.invoke(self._aim(Op(NEMESIS, "invoke", "", None, step.fault)))
         self._invoked += 1
-        self._settles_ns = step.time
+        self._settles_ns = self._settled_ns = step.time
         await self.heal_all()
         evidence = await examine()
         self._recorder.complete(invocation.complete_as("ok", evidence))

@@ -4,16 +4,17 @@ A case usually needs one, because the order of its answers shows which order to 
 explain gets all other orders, and then repetitions that teach which fields vary (harness/plugins/api/variation.py).
 """
 
-from collections import deque
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import count
 
 import msgspec
 
-from sunder.harness.core.interpreter import RETRY_NS
+from sunder.harness.core.interpreter import RETRY_NS, perform_all
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Timing
+from sunder.harness.core.rounds.reads import begin_at
 from sunder.harness.core.session import Session
 from sunder.harness.plugins.api.caller import Caller, CaseRun, Shared
 from sunder.harness.plugins.api.cases import REREAD, SERIAL, Answers, Case, Pace, Serial, SerialRun, is_unique
@@ -21,6 +22,7 @@ from sunder.harness.plugins.api.differences import list_differences
 from sunder.harness.plugins.api.drawing import draw_serial_case
 from sunder.harness.plugins.api.serial import Seen, Specification
 from sunder.harness.plugins.api.variation import list_scalars
+from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
 
 SAMPLES_MIN, SAMPLES_MAX = 12, 60
@@ -89,32 +91,23 @@ class SerialRuns(Participant):
                 pass
 
     async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> dict[str, Answers]:
-        """Returns the later answers of each case. A case that gets none is tried again after all others."""
-        session, nodes = self._session, self._session.world.nodes
-        absent, recorder = await session.world.absent(), session.recorder
-        present = [node for node in nodes if node not in absent] or nodes
-        invokers = {node: session.invoker(READER, node) for node in nodes}
-        waiting, found, failures = deque(made), dict[str, Answers](), 0
-        answered_ns, patience_ns = (
-            session.world.now_ns(),
-            int(Timing.of(session.database).last_read_seconds * 1e9),
-        )
-        # The checker `availability` reports the cases that remain.
-        while waiting and (failures <= len(present) or session.world.now_ns() <= answered_ns + patience_ns):
-            key, (_, own) = waiting[0]
-            node = own if self._shared.one_node else present[next(self._turns) % len(present)]
-            asked = recorder.invoke(Op(READER, "invoke", REREAD, key, node=node, meta={"final": True}))
-            done = recorder.complete(await invokers[node].invoke(asked, recorder))
-            if done.type == "ok":
-                found[waiting.popleft()[0]] = msgspec.convert(done.value, Answers, str_keys=True)
-                answered_ns, failures = session.world.now_ns(), 0
-                session.report_progress()
-            else:
-                failures += 1
-                waiting.rotate(-1 if failures % len(present) == 0 else 0)
-                await session.world.sleep(RETRY_NS)
-        for each in invokers.values():
-            each.close()
+        """Returns the later answers of each case. The checker `availability` reports the cases that get none."""
+        session, found = self._session, dict[str, Answers]()
+        absent, patience = await session.world.absent(), Timing.of(session.database).last_read_seconds
+        present = [node for node in session.world.nodes if node not in absent] or session.world.nodes
+        shares = defaultdict[tuple[str, ...], list[Ask]](list)
+        for key, (_, own) in made:
+            nodes = (own,) if self._shared.one_node else begin_at(present, next(self._turns))
+            shares[nodes].append(Ask(REREAD, key, meta={"final": True}))
+
+        def take(done: Op) -> bool:
+            found[done.key] = msgspec.convert(done.value, Answers, str_keys=True)
+            session.report_progress()
+            return True
+
+        for nodes, asks in shares.items():
+            with closing(session.open_client(READER, nodes)) as client:
+                await perform_all(session.world, [client], asks, patience_seconds=patience, accepts=take)
         return found
 
     async def _explain(self, cases: Sequence[Seen]) -> bool:

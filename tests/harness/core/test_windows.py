@@ -28,7 +28,7 @@ from sunder.harness.core.rounds import comparison
 from sunder.harness.judging import outline, run_files
 from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
-from sunder.history.op import AUDITED, Header, Op
+from sunder.history.op import AUDITED, Header, Op, is_auditor
 from sunder.history.recorder import Recorder
 from sunder.workloads import WORKLOADS
 from sunder.workloads.keys import generation_of
@@ -254,4 +254,6 @@ def test_a_run_that_was_ended_from_outside_can_be_judged(number: signal.Signals)
         out = running.communicate()[0]  # this also waits for the judge, which has the same pipe
     assert (b"Interrupted after" in out) == (number == signal.SIGINT)
     result = sunder.check("runs/latest")
-    assert result.verdict == "unknown" and len(result.history) == len(read_journal(history))
+    assert result.verdict == "unknown"
+    # The excerpt leaves out the reads of auditors, which may be the last events.
+    assert all(is_auditor(op.process) for op in read_journal(history).events[len(result.history) :])

@@ -91,6 +91,9 @@ def test_every_fault_has_an_effect_on_a_container_without_tools(monkeypatch: pyt
         assert (await world.inject(faults.Resume(("n2",)))).verified
         ask(world, "n2", "r")
 
+        assert (await world.inject(faults.Pause(("n2",)), world.now_ns() + 10_000_000)).verified
+        ask(world, "n2", "r")  # a brief pause ends by itself
+
         assert (await world.inject(faults.Skew({"n3": HOUR}))).verified
         assert abs(ask(world, "n3", "t") - time.time() - 3600) < 60
         assert (await world.inject(faults.ResetClocks())).verified
