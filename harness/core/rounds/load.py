@@ -10,6 +10,7 @@ import msgspec
 from sunder.harness.core.cluster.own_load import shape_load
 from sunder.harness.core.following import is_long
 from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.parts import Timing
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.rounds.service import OUTAGE_OPERATIONS, ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
@@ -215,7 +216,11 @@ class Load:
         is_free = test.has_own_rounds and not (
             test.schedule or test.world.deterministic or self.is_continuous
         )
-        if not is_free or failover_ns < OUTAGE_OPERATIONS * SECOND / test.rate:
+        is_chosen = test.nemesis_interval_seconds not in (
+            None,
+            Timing.of(test.database).nemesis_interval_seconds,
+        )
+        if is_chosen or not is_free or failover_ns < OUTAGE_OPERATIONS * SECOND / test.rate:
             return 1
         return min(max(1, FAILOVERS * failover_ns / test.interval_ns), STRETCH_MAX)
 

@@ -62,7 +62,9 @@ def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Sessi
 
         read = write
 
-    database = type("Toy", (sunder.Database,), {"client": Client})()
+    database = type(
+        "Toy", (sunder.Database,), {"client": Client, "timing": sunder.Timing(nemesis_interval_seconds=1)}
+    )()
     return open_session(open_cluster(database, world, **{"time_seconds": 8, "rate": 50, **settings}))
 
 
@@ -151,11 +153,9 @@ def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
 
 
 def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
-    def list_pauses(failover_seconds: float) -> list[float]:
+    def list_pauses(failover_seconds: float, **more: Any) -> list[float]:
         world = Timed()
-        session = prepare(
-            world, failover_seconds, faults=[PAUSE], nemesis_interval_seconds=1, time_seconds=20, seed=1
-        )
+        session = prepare(world, failover_seconds, faults=[PAUSE], time_seconds=20, seed=1, **more)
 
         async def examine() -> Evidence:
             return Evidence(True, "", 0, 0)
@@ -174,3 +174,5 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
     assert len(quick) == len(slow) > 10
     assert slow[0] == pytest.approx(quick[0], abs=0.01)
     assert slow[-2] / quick[-2] == pytest.approx(1.5, abs=0.15)
+    chosen = [list_pauses(seconds, nemesis_interval_seconds=1.1) for seconds in (0.1, 0.75)]
+    assert chosen[1] == pytest.approx(chosen[0], abs=0.01)
