@@ -93,7 +93,7 @@ class ServiceNode(RunningNode):
             return await self.remote.check_output(journal, LOG_S)
         if not self.log_file:
             raise NodeProblem(
-                "sunder found no log of the service: name its file with `logs` in the class of the database"
+                "sunder found no log of the service: name its file in `sunder.Diagnostics(logs=...)`"
             )
         if any(later < earlier for (_, earlier), (_, later) in pairwise(self.log_sizes)):
             raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")

@@ -8,7 +8,7 @@ import pytest
 import sunder
 
 FOLDER = Path(sunder.__file__).parent / "harness/databases"
-BUILT_IN = ("txdb", "antithesis")
+BUILT_IN = ("txdb",)
 SHARED = ("sunder.harness.databases._", "sunder.harness.databases.apis.", "sunder.databases")
 """Helpers of the cloud services, and the clients for the workload `api`."""
 
