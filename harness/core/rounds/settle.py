@@ -6,9 +6,9 @@ waits for service, compares all members, and reads the keys of this round and so
 
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.keys import can_retire
-from sunder.harness.core.logs.watch import AlarmWatch
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Tolerance
+from sunder.harness.core.rounds.alarm_watch import AlarmWatch
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
