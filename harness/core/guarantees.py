@@ -82,7 +82,11 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
     ):
         always["formation"] = True
     if compares_digests(database):
-        always["digests"] = {"seconds_max": test.recovery_time_seconds}
+        convergence = declared.get("convergence")  # a member may lag as long as the database guarantees
+        lag = (
+            cast("dict[str, Any]", convergence).get("seconds_max") if isinstance(convergence, dict) else None
+        )
+        always["digests"] = {"seconds_max": max(test.recovery_time_seconds, lag or 0)}
     return declared | {name: each for name, each in always.items() if not declared.get(name)}
 
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
-from copy import copy
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.errors import UsageError, refuse_unknown
@@ -19,6 +18,8 @@ if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
     from sunder.harness.core.database import Database
 
+P = TypeVar("P", bound="Part")
+
 PARTS = "_sunder_parts"
 """The attribute in which each database keeps its own copies of its parts, by their topics."""
 
@@ -28,8 +29,8 @@ class Part:
 
         timing = sunder.Timing(restart_seconds=120)
 
-    In a derived database, such an object changes only the values that it names. For methods and computed values, derive
-    a class from the topic, and assign an object of this class. The names of its own helpers must begin with `_`.
+    For methods and computed values, derive a class from the topic, and assign an object of this class. The names of its
+    own helpers must begin with `_`. In a derived database, either object changes only what it names.
     """
 
     database: Any
@@ -59,12 +60,26 @@ class Part:
             return parts[cls]
         found = cls()
         for each in (each for owner in reversed(database.__mro__) for each in vars(owner).values()):
-            if type(each) is cls:
-                for name, value in vars(each).items():
-                    setattr(found, name, value)
-            elif isinstance(each, cls):
-                found = copy(each)
+            if isinstance(each, cls):
+                found = _overlay(found, each)
         return found
+
+
+def _overlay(older: P, newer: P) -> P:
+    """Returns a part with the values and methods that `newer` names. It has the others from `older`."""
+    old, new = type(older), type(newer)
+    kind = (
+        old if issubclass(old, new) else new if issubclass(new, old) else type(new.__name__, (new, old), {})
+    )
+    # An object cannot hide a property of its class.
+    if hidden := {n: v for n, v in vars(newer).items() if isinstance(getattr(kind, n, None), property)}:
+        kind = type(kind.__name__, (kind,), hidden)
+    named = {name for each in new.__mro__ if each not in old.__mro__ for name in vars(each)}
+    found = cast("P", object.__new__(kind))
+    vars(found).update(
+        {name: value for name, value in vars(older).items() if name not in named} | vars(newer)
+    )
+    return found
 
 
 def list_names(topic: type[Part]) -> list[str]:

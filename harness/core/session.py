@@ -56,6 +56,7 @@ class Session:
     seeds: Seeds
     draw: Draws
     """The random numbers of clients and faults."""
+    header: Header
     journal: MemoryJournal
     recorder: Recorder
     inspector: Inspector
@@ -237,6 +238,7 @@ def open_session(
         workload=test.workload,
         seeds=seeds or list_seeds(test),
         draw=draw,
+        header=header,
         journal=journal,
         recorder=recorder,
         inspector=inspector,

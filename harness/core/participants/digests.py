@@ -4,8 +4,10 @@ checkers/health/digests.py judges the answers.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
+from typing import Any, cast
 
 import msgspec
 
@@ -13,6 +15,7 @@ from sunder.checkers.health.digests import OBSERVATION, Digest, find_arrivals
 from sunder.harness.core.guarantees import compares_digests
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
+from sunder.history.generator import SECOND
 
 DIGEST_PAUSE_NS = 250_000_000
 FIRST_DIGEST_ATTEMPTS = 8
@@ -26,8 +29,12 @@ Answers = Mapping[str, list[Digest]]
 class Digests(Participant):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
+        declared = session.header.guarantees.get("digests")
+        seconds = cast("dict[str, Any]", declared).get("seconds_max") if isinstance(declared, dict) else None
+        self._limit_ns = math.ceil(seconds * SECOND) if seconds else session.test.recovery_ns
+        """How long the checker lets a member differ."""
         self._silent = set[str]()
-        """The members that have once given no digest for the whole recovery time. No later round waits for them."""
+        """The members that have once given no digest for all this time. No later round waits for them."""
         self._loaded_ns = 0
         """The time that comparisons have taken while clients worked."""
 
@@ -53,7 +60,7 @@ class Digests(Participant):
 
     async def examine_round(self, number: int, *, is_loaded: bool) -> str:
         world, began_ns = self._session.world, self._session.world.now_ns()
-        if self._loaded_ns > began_ns * LOADED_SHARE_MAX:
+        if "digests" in self._session.header.waived or self._loaded_ns > began_ns * LOADED_SHARE_MAX:
             return ""
 
         def is_done(answers: Answers) -> bool:
@@ -77,12 +84,12 @@ class Digests(Participant):
         await self._compare(lambda answers: bool(find_arrivals(answers)), stage="after")
 
     async def _compare(self, is_done: Callable[[Answers], bool], **meta: object) -> Answers:
-        """Asks all running members until `is_done`, or until no answer has changed for the recovery time.
+        """Asks all running members until `is_done`, or until no answer has changed for the whole limit.
 
         While answers still change, it waits up to three times as long. Returns the answers that it has recorded.
         """
         session = self._session
-        world, cluster, limit_ns = session.world, session.cluster, session.test.recovery_ns
+        world, cluster, limit_ns = session.world, session.cluster, self._limit_ns
         away = {node: f"it was not running ({why})" for node, why in (await world.absent()).items()}
         away |= dict.fromkeys(sorted(cluster.unusable), "it had left the cluster")
         for node, why in away.items():

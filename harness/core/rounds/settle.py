@@ -135,7 +135,11 @@ class Examiner:
             self._session.keys.wanted += comparison.differing_keys if comparison.must_agree else []
             for node, error in comparison.silent.items():
                 return f"{node} did not answer reads for {self._session.test.recovery_time_seconds:g} s ({error})"
-        if comparison.difference and comparison.must_agree:
+        if (
+            comparison.difference
+            and comparison.must_agree
+            and "convergence" not in self._session.header.waived
+        ):
             return f"{comparison.difference} when the time for the recovery was over"
         if comparison.difference:
             self._patience_ns = SHORT_PATIENCE_NS

@@ -88,6 +88,38 @@ def test_a_derived_database_changes_only_the_values_that_it_names() -> None:
     assert [(each.start_seconds, each.restart_seconds) for each in programs] == [(7, 90), (7, 8)]
 
 
+def test_a_derived_part_keeps_what_it_does_not_name() -> None:
+    class Led(sunder.Replication):
+        standbys_serve = True
+
+        def find_leader(self, cluster: Any) -> str:
+            return "n2"
+
+    class Counted(sunder.Replication):
+        copies_min = 3
+
+    class Agreeing(Shop):
+        replication = sunder.Replication(replicas_agree=True, standbys_serve=False)
+
+    class WithLeader(Agreeing):
+        replication = Led()
+
+    class WithCopies(WithLeader):
+        replication = Counted()
+
+    assert guarantees_of(WithLeader())["convergence"]
+    part: Any = WithCopies().replication
+    assert (part.replicas_agree, part.standbys_serve) == (True, True)
+    assert (part.find_leader(None), part.copies_min) == ("n2", 3)
+
+
+def test_a_value_replaces_an_inherited_property() -> None:
+    computed = type("Computed", (sunder.Timing,), {"restart_seconds": property(lambda _: 5)})
+    base = type("Base", (Shop,), {"timing": computed()})
+    slow = type("Slow", (base,), {"timing": sunder.Timing(restart_seconds=90)})
+    assert program_of(slow(), "n1", {"n1": "10.0.0.1"}).restart_seconds == 90
+
+
 def test_the_options_for_releases_need_no_object() -> None:
     assert program_of(Shop(arguments="--fast"), "n1", {"n1": "10.0.0.1"}).command == "shop --fast"
     assert "there is no folder nowhere for the option release" in problems_of(Shop(release="nowhere"))[0]

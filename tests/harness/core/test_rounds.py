@@ -337,6 +337,28 @@ def test_a_member_that_is_stuck_for_a_while_is_named_although_it_recovers() -> N
     assert len({*digests.evidence["digests"].values()}) == 1, "the members agree at the end"
 
 
+def test_a_member_may_lag_as_long_as_the_database_guarantees() -> None:
+    class Eventual(Digested):
+        guarantees = {"register": "no lost writes, converges within 20 s"}  # noqa: RUF012
+
+    result = run(
+        Eventual(reads="local", catch_up_ms=15_000), RESTART, time_seconds=6, recovery_time_seconds=10
+    )
+    assert result.verdict == "valid", result
+
+
+@pytest.mark.parametrize(
+    ("database", "waived"),
+    [
+        (Digested(catch_up_ms=15_000), "digests"),
+        (EventualLogStore(reads="local", catch_up_ms=15_000), "convergence"),
+    ],
+)
+def test_a_difference_that_is_waived_does_not_end_the_run(database: LogStore, waived: str) -> None:
+    result = run(database, RESTART, time_seconds=6, recovery_time_seconds=10, waive=[waived])
+    assert result.verdict == "valid", result
+
+
 def test_a_member_without_a_digest_delays_only_one_round() -> None:
     class OnlyCopies(DigestClient):
         async def open(self, node: sunder.Node) -> None:
