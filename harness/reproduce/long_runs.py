@@ -1,8 +1,9 @@
 """Chooses what to replay of a run in windows, which may be too long to fit into the memory."""
 
+import math
 from collections import deque
+from collections.abc import Sequence
 from contextlib import closing
-from itertools import dropwhile
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.result import Result
 from sunder.history.excerpt import Excerpt
-from sunder.history.history import History
+from sunder.history.history import History, match_events
 from sunder.history.op import NEMESIS, Op, Process
 from sunder.history.stream import JournalStream
 
@@ -40,11 +41,16 @@ def read_stretch(path: Path, result: Result) -> History:
     if not (witness and clients):
         raise UsageError(f"{path.parent} is too long to replay, and shows no anomaly: run the test again")
     begin_ns, end_ns = max(0, clients[0].time - FAULTS_BEFORE_NS), clients[-1].time + FAULTS_AFTER_NS
-    near = dropwhile(
-        lambda each: each.time < begin_ns or each.type != "invoke" or each.meta.get("heal"), faults
-    )
-    chosen = [*_drop_cut_operations(clients), *(each for each in near if each.time <= end_ns)]
+    near = (each for each in _drop_earlier_steps(faults, begin_ns) if each.time <= end_ns)
+    chosen = [*_drop_cut_operations(clients), *near]
     return Excerpt(stream.header, (replace(each, time=each.time - begin_ns) for each in chosen))
+
+
+def _drop_earlier_steps(events: Sequence[Op], begin_ns: int) -> list[Op]:
+    """Drops the steps of the nemesis that began before the first fault after this time, even if they ended later."""
+    faults = (e for e in events if e.time >= begin_ns and e.type == "invoke" and not e.meta.get("heal"))
+    first = next((each.index for each in faults), math.inf)
+    return [event for event, began in match_events(events) if (began or event).index >= first]
 
 
 def _drop_cut_operations(events: deque[Op]) -> list[Op]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import pairwise
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -15,6 +17,7 @@ import sunder
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session, open_session
 from sunder.harness.core.world import ON_STRIKE
+from sunder.harness.reproduce import long_runs
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import MS, NEVER, SECOND
 from sunder.history.history import History
@@ -112,6 +115,20 @@ def test_a_replay_overlaps_only_the_steps_that_overlapped(original_seconds: int,
     faults = Schedule.from_history(history.with_events(history.events, with_clients(history))).faults
     play(world, Schedule(concurrency=2, faults=faults))
     assert [seconds for _, seconds in world.struck] == times
+
+
+def test_the_stretch_of_a_long_run_may_begin_while_a_step_is_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_runs, "EVENTS_MAX", 20)
+    monkeypatch.setattr(long_runs, "FAULTS_BEFORE_NS", 0)
+    history, path = play(Timed(after={"restart": 5}), BOTH), tmp_path / "history.jsonl"
+    path.write_bytes(
+        b"".join(msgspec.json.encode(each) + b"\n" for each in (history.header, *history.events))
+    )
+    witness = next(event.index for event in history.events if event.time > 2.6 * SECOND)
+    result: Any = SimpleNamespace(anomalies=[SimpleNamespace(proof=[witness])])
+    assert [op.f for op in long_runs.read_stretch(path, result).nemesis] == ["partition", "heal-partition"]
 
 
 def with_clients(history: History) -> Any:
