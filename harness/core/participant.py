@@ -11,7 +11,8 @@ class Participant:
     """Does something before, during or after the rounds of a run. The runner calls the methods in this order."""
 
     def __init__(self, session: Session) -> None:
-        self._session = session
+        self.session = session
+        """The run: its `test`, its `cluster`, its `world`, and the `recorder` of its history."""
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:

@@ -81,8 +81,8 @@ class Audits(Participant):
         """Reads the sample. Keys that cannot be read now get final reads."""
         waiting = [key for retired in (*self._waiting, *self._recent) for key in retired.keys]
         unread = [*dict.fromkeys([*waiting, *sorted(self._keys.list_retired())])]
-        unread = await audit(self._session, unread, patience_seconds=SAMPLE_PATIENCE_SECONDS)
-        self._session.recorder.observe(AUDITED, self._last_retired)
+        unread = await audit(self.session, unread, patience_seconds=SAMPLE_PATIENCE_SECONDS)
+        self.session.recorder.observe(AUDITED, self._last_retired)
         self._keys.wanted += [*await self._ask_judge(self._follower.list_unsettled), *unread[:UNREAD_MAX]]
 
     async def _repeat(self, step: Callable[[], Any]) -> None:
@@ -91,24 +91,24 @@ class Audits(Participant):
                 if not await step():
                     await self._world.sleep(LOOK_NS)
         except Exception:
-            self._session.stopping.set()  # the rest of the run could not be judged
+            self.session.stopping.set()  # the rest of the run could not be judged
             raise
 
     async def _retire(self) -> bool:
-        now_ns, test = self._world.now_ns(), self._session.test
+        now_ns, test = self._world.now_ns(), self.session.test
         if (ended := self._keys.retire(now_ns)) is None:
             return False
         retired = _Retired(*ended, now_ns)
         is_read = self._keys.generations <= BACKLOG_MAX and not await self._read(retired.keys)
         (self._recent if is_read else self._waiting).append(retired)
         self._last_retired = max(self._last_retired, retired.generation)
-        self._session.recorder.observe(AUDITED, retired.generation)
+        self.session.recorder.observe(AUDITED, retired.generation)
         if test.fail_fast and test.world.deterministic:  # so each run of a seed stops at the same moment
             await self._ask_judge(lambda: self._hear(waits=True))
         return True
 
     async def _read_again(self) -> bool:
-        now_ns, session = self._world.now_ns(), self._session
+        now_ns, session = self._world.now_ns(), self.session
         is_calm = not session.nemesis.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
         while self._recent and (not is_calm or now_ns - self._recent[0].time_ns > RECENT_NS):
             self._waiting.append(self._recent.popleft())
@@ -122,24 +122,24 @@ class Audits(Participant):
         return True
 
     async def _read(self, keys: Sequence[str]) -> list[str]:
-        return await audit(self._session, keys, goes_on=lambda: self._goes_on)
+        return await audit(self.session, keys, goes_on=lambda: self._goes_on)
 
     async def _hear_judge(self) -> bool:
-        if self._session.journal.is_cut:
+        if self.session.journal.is_cut:
             raise NodeProblem(
                 "The disk is full, so the rest of the run could not be judged. Free some space."
             )
-        if not (self._session.test.fail_fast and self._session.test.world.deterministic):
+        if not (self.session.test.fail_fast and self.session.test.world.deterministic):
             self._hear(waits=False)
         return False
 
     def _hear(self, *, waits: bool) -> None:
         known = self._follower.anomaly
         if self._follower.find_anomaly(waits=waits) != known:  # raises an error if the judge has died
-            self._session.report_progress()
-        if self._follower.anomaly and self._session.test.fail_fast:
-            self._session.stopping.set()
+            self.session.report_progress()
+        if self._follower.anomaly and self.session.test.fail_fast:
+            self.session.stopping.set()
 
     async def _ask_judge(self, ask: Callable[[], T]) -> T:
-        self._session.journal.flush()
-        return ask() if self._session.test.world.simulated else await limits.in_thread(None, ask)
+        self.session.journal.flush()
+        return ask() if self.session.test.world.simulated else await limits.in_thread(None, ask)

@@ -44,7 +44,7 @@ class Digests(Participant):
 
     async def set_up(self) -> None:
         """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""
-        world, cluster = self._session.world, self._session.cluster
+        world, cluster = self.session.world, self.session.cluster
 
         async def ask(node: str) -> Digest:
             async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
@@ -59,8 +59,8 @@ class Digests(Participant):
             await world.sleep(DIGEST_PAUSE_NS)
 
     async def examine_round(self, number: int, *, is_loaded: bool) -> str:
-        world, began_ns = self._session.world, self._session.world.now_ns()
-        if "digests" in self._session.header.waived or self._loaded_ns > began_ns * LOADED_SHARE_MAX:
+        world, began_ns = self.session.world, self.session.world.now_ns()
+        if "digests" in self.session.header.waived or self._loaded_ns > began_ns * LOADED_SHARE_MAX:
             return ""
 
         def is_done(answers: Answers) -> bool:
@@ -88,7 +88,7 @@ class Digests(Participant):
 
         While answers still change, it waits up to three times as long. Returns the answers that it has recorded.
         """
-        session = self._session
+        session = self.session
         world, cluster, limit_ns = session.world, session.cluster, self._limit_ns
         away = {node: f"it was not running ({why})" for node, why in (await world.absent()).items()}
         away |= dict.fromkeys(sorted(cluster.unusable), "it had left the cluster")
@@ -119,4 +119,4 @@ class Digests(Participant):
         return answers
 
     def _record(self, node: str, said: Digest, **meta: object) -> None:
-        self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), None, node, **meta)
+        self.session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), None, node, **meta)

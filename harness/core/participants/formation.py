@@ -17,14 +17,12 @@ class FormationProof(Participant):
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
-        self._session.recorder.observe(
-            "formation", msgspec.to_builtins(self._session.cluster.formation.first)
-        )
+        self.session.recorder.observe("formation", msgspec.to_builtins(self.session.cluster.formation.first))
         yield
 
     async def finish(self) -> None:
         """Also records whether the clients have talked to the nodes. A node that is down leaves its own obligation open."""
-        session = self._session
+        session = self.session
         if not await session.world.absent() and (formed := await session.cluster.formation.prove_again()):
             session.recorder.observe("formation", msgspec.to_builtins(formed))
         session.recorder.observe("connections", msgspec.to_builtins(sockets.summarize()))

@@ -36,10 +36,10 @@ class NewKeyProof(Participant):
         return session.keys.lifetime is not None and Replication.of(session.database).read_every_node
 
     async def set_up(self) -> None:
-        for part in self._session.parts():
+        for part in self.session.parts():
             if can_retire(part.workload) and (key := await _find_unusable_key(part)):
-                self._session.keys.fix()
-                self._session.recorder.observe(SAME_KEYS, f"no read showed a write of the new key {key}")
+                self.session.keys.fix()
+                self.session.recorder.observe(SAME_KEYS, f"no read showed a write of the new key {key}")
                 return
 
 

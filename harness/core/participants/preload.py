@@ -36,10 +36,10 @@ class Preload(Participant):
         return bool(session.test.preload_mb)
 
     async def set_up(self) -> None:
-        await preload(self._session)
+        await preload(self.session)
 
     async def finish(self) -> None:
-        await read_preloaded(self._session)
+        await read_preloaded(self.session)
 
 
 async def preload(session: Session) -> None:

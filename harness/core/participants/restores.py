@@ -14,7 +14,7 @@ class Restores(Participant):
         return BACKUP in session.test.families
 
     async def finish(self) -> None:
-        session = self._session
+        session = self.session
         absent = await session.world.absent()
         present = [node for node in session.world.nodes if node not in absent]
         for marked in await restored_markers(session.cluster, present):

@@ -70,15 +70,15 @@ class Template(Participant):
         """Finds the commands, and runs a `first_` command. Raises UsageError if there is no template."""
         self._commands = await self._choose_template()
         self._last = self._choose(self._select(*LAST), "last")
-        self._background.append(self._session.world.spawn(self._watch(), name="template-files"))
+        self._background.append(self.session.world.spawn(self._watch(), name="template-files"))
         if first := self._choose(self._select("first_"), "first"):
             await self._await_commands([self._start(first)], self._limit_s)
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
         """Starts drivers during this block, and at least until the run's time is over."""
-        world = self._session.world
-        self.end_ns = world.now_ns() + self._session.test.time_ns
+        world = self.session.world
+        self.end_ns = world.now_ns() + self.session.test.time_ns
         starting = [world.spawn(each, name="template") for each in (self._drive(), self._check_anytime())]
         try:
             yield
@@ -91,7 +91,7 @@ class Template(Participant):
     async def wind_down(self) -> None:
         """Waits for the running commands, and kills those that take too long. An `eventually_` command waits less."""
         is_patient = not (self._last and self._last.name.startswith(EVENTUALLY))
-        limit_s = self._limit_s if is_patient else self._session.test.recovery_time_seconds
+        limit_s = self._limit_s if is_patient else self.session.test.recovery_time_seconds
         await self._await_commands([*self._running], limit_s)
 
     async def finish(self) -> None:
@@ -100,12 +100,12 @@ class Template(Participant):
         if last and last.name.startswith(FINALLY) and self._interrupted:
             if (other := self._choose(self._select(EVENTUALLY), "last")) is None:
                 why = f"{last.name} may run only if all commands have finished, but {self._interrupted} was killed"
-                self._session.recorder.observe("skipped-command", why)
+                self.session.recorder.observe("skipped-command", why)
             last = other
         if last:
             await self._await_commands([self._start(last)], self._limit_s)
         await _cancel(self._background)
-        for service in list_services(self._session.world):
+        for service in list_services(self.session.world):
             for file in (SHARED_OUTPUT, OWN_OUTPUT):
                 await self._collect(service, file)
 
@@ -113,11 +113,11 @@ class Template(Participant):
 
     @property
     def _limit_s(self) -> float:
-        return getattr(self._session.database, "command_seconds", math.inf)
+        return getattr(self.session.database, "command_seconds", math.inf)
 
     async def _choose_template(self) -> list[Command]:
         found: dict[str, list[Command]] = {}
-        for service in list_services(self._session.world):
+        for service in list_services(self.session.world):
             for template in await service.list_folder(TEMPLATES):
                 for name in await service.list_folder(f"{TEMPLATES}/{template}"):
                     found.setdefault(template, []).append(
@@ -128,7 +128,7 @@ class Template(Participant):
             raise UsageError(
                 f"no container has a test template: add a command such as {TEMPLATES}/NAME/{PARALLEL}write to an image"
             )
-        name = getattr(self._session.database, "template", "") or self._choose(names, "name") or ""
+        name = getattr(self.session.database, "template", "") or self._choose(names, "name") or ""
         if name not in names:
             raise refuse_unknown("template", name, names)
         return found[name]
@@ -137,7 +137,7 @@ class Template(Participant):
         return [each for each in self._commands if each.name.startswith(prefixes)]
 
     def _choose(self, choices: Sequence[T], *purpose: str | int) -> T | None:
-        return choices[self._session.draw("template", *purpose) % len(choices)] if choices else None
+        return choices[self.session.draw("template", *purpose) % len(choices)] if choices else None
 
     async def _drive(self) -> None:
         """Starts one singleton, or parallel and serial drivers without end."""
@@ -153,7 +153,7 @@ class Template(Participant):
             self._start(command)
             if command.name.startswith(SERIAL):
                 await self._await_drivers(0)
-            await asyncio.sleep(1 / self._session.test.rate)
+            await asyncio.sleep(1 / self.session.test.rate)
 
     async def _await_drivers(self, running_max: int) -> None:
         """Waits until at most this many drivers run."""
@@ -173,12 +173,12 @@ class Template(Participant):
     # One command
 
     def _start(self, command: Command) -> asyncio.Task[None]:
-        task = self._session.world.spawn(self._run(command, self._free.pop(0)), name=command.name)
+        task = self.session.world.spawn(self._run(command, self._free.pop(0)), name=command.name)
         self._running[task] = command
         return task
 
     async def _run(self, command: Command, process: int) -> None:
-        session, service = self._session, command.service
+        session, service = self.session, command.service
         node = service.name if service.name in session.world.nodes else None
         asked = session.recorder.invoke(Op(process, "invoke", TEST_COMMAND, command.name, node=node))
         file = f"{OUTPUT}/command-{next(self._numbers)}.jsonl"  # the SDK empties its file, so each command needs its own
@@ -225,7 +225,7 @@ class Template(Participant):
 
     async def _read_new_lines(self, service: Service, file: str) -> list[tuple[str, int, int]]:
         """Returns the new lines of a file, each with the earliest and the latest time at which it was written."""
-        now_ns = self._session.world.now_ns
+        now_ns = self.session.world.now_ns
         asked_ns, lines = now_ns(), await service.read_lines(file)
         known, since_ns = self._read.get((service.name, file), (0, 0))
         self._read[service.name, file] = len(lines), asked_ns
@@ -233,7 +233,7 @@ class Template(Participant):
 
     async def _collect(self, service: Service, file: str) -> None:
         lines = await self._read_new_lines(service, file)
-        self._session.cluster.assertions.setdefault(service.name, []).extend(lines)
+        self.session.cluster.assertions.setdefault(service.name, []).extend(lines)
 
     async def _watch(self) -> None:
         """Collects the assertions of shell scripts, and grants quiet periods."""
@@ -250,7 +250,7 @@ class Template(Participant):
 
     async def _stop_faults(self, seconds: float) -> None:
         """Heals all faults, and holds back further ones for this long."""
-        session, earlier_ns = self._session, self._quiet_until_ns
+        session, earlier_ns = self.session, self._quiet_until_ns
         async with self._healing:
             if session.recorder.phase == "safety" and earlier_ns <= session.world.now_ns():
                 self._quiet_until_ns = NEVER
@@ -265,7 +265,7 @@ class Template(Participant):
     def delay_faults(self, faults: Generator) -> Generator:
         """Returns a generator whose time stands still until the `first_` command has ended, and during quiet periods."""
         # The times of a replay include the time before the faults already.
-        return _Pausable(faults, self, paused_ns=0 if self._session.test.schedule is None else None)
+        return _Pausable(faults, self, paused_ns=0 if self.session.test.schedule is None else None)
 
     def is_quiet(self, now_ns: int) -> bool:
         return now_ns < self._quiet_until_ns

@@ -56,7 +56,7 @@ class SerialRuns(Participant):
 
     @property
     def _shared(self) -> Shared:
-        return self._session.cluster.stash[Shared]
+        return self.session.cluster.stash[Shared]
 
     async def set_up(self) -> None:
         """Runs the samples, and their reads alone. A field that differs after the faults, such as a term, then shows."""
@@ -92,7 +92,7 @@ class SerialRuns(Participant):
 
     async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> dict[str, Answers]:
         """Returns the later answers of each case. The checker `availability` reports the cases that get none."""
-        session, found = self._session, dict[str, Answers]()
+        session, found = self.session, dict[str, Answers]()
         absent, patience = await session.world.absent(), Timing.of(session.database).last_read_seconds
         present = [node for node in session.world.nodes if node not in absent] or session.world.nodes
         shares = defaultdict[tuple[str, ...], list[Ask]](list)
@@ -152,7 +152,7 @@ class SerialRuns(Participant):
         self, case: Case, order: Sequence[int], pace: Pace = "quiet", seen: Answers | None = None
     ) -> bool:
         """Makes and records one serial run. Returns False if the database does not answer, or if the time is over."""
-        session = self._session
+        session = self.session
         refused = _list_refused(seen or {})
         attempts = ATTEMPTS_MAX * len(session.world.nodes)
         while attempts:
@@ -193,8 +193,8 @@ class SerialRuns(Participant):
         return min(writing, key=lambda each: len(each.prefix), default=None)
 
     def _begin(self) -> None:
-        test, self._failures = self._session.test, 0
-        self._end_ns = self._session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
+        test, self._failures = self.session.test, 0
+        self._end_ns = self.session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
 
     def close(self) -> None:
         while self._callers:

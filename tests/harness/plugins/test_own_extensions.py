@@ -58,7 +58,7 @@ from sunder.workloads import REGISTER
 
 class Banner(sunder.Participant):
     async def set_up(self):
-        self._session.recorder.observe("banner", "n1")
+        self.session.recorder.observe("banner", "n1")
 
 
 class Banners(sunder.Checker):
