@@ -24,6 +24,7 @@ MODULES = sorted(
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_the_examples_of_a_module_are_true(name: str) -> None:
+def test_the_examples_of_a_module_are_true(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SUNDER_PLUGINS", raising=False)  # an earlier test may have loaded one
     failed, tried = doctest.testmod(import_module(name))
     assert (failed, tried > 0) == (0, True)
