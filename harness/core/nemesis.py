@@ -62,6 +62,8 @@ class _Step:
     """The lanes that it needs now."""
     brief_ns: int | None = None
     """The length of a brief pause."""
+    due_ns: int | None = None
+    """When a heal may strike that waits for a late fault. No later step begins meanwhile, so that the order stays."""
 
 
 _STEP = ContextVar[_Step | None]("step", default=None)
@@ -142,7 +144,9 @@ class Nemesis:
 
     def has_room(self) -> bool:
         """Whether the next step of the plan may begin beside the open ones."""
-        if self._invoked >= len(self.planned):
+        if self._invoked >= len(self.planned) or any(
+            step.due_ns is not None for step in self._steps.values()
+        ):
             return False
         taken: list[Lane] = [lane for step in self._steps.values() for lane in step.lanes]
         return self._fits_beside(self.planned[self._invoked], taken)
@@ -162,6 +166,14 @@ class Nemesis:
         lanes = self._list_lanes(op.value)
         key = lanes[0] if self._recorder.depth(NEMESIS) else None
         step, self._invoked = _Step(self._invoked, lanes), self._invoked + 1
+        late_ns = self._late_ns.pop(list_lanes(op.value)[0], None)
+        if (
+            late_ns is not None
+            and isinstance(op.value, Heal)
+            and self._overlaps
+            and step.position < len(self.planned)
+        ):
+            step.due_ns = self.planned[step.position].time + late_ns
         aimed = self._aim(msgspec.structs.replace(op, key=key))
         self._steps[key] = step
         return aimed
@@ -185,8 +197,10 @@ class Nemesis:
         gap_ns = (later[0].time if later else self._test.time_ns) - present.time
         if isinstance(present.fault, Pause) and later and later[0].fault == faults.undo(present.fault):
             step.brief_ns = gap_ns if gap_ns < BRIEF_NS else None
-        if (late_ns := self._late_ns.pop(lanes[0], None)) is not None and isinstance(op.value, Heal):
-            await self._world.sleep(max(0, present.time + late_ns - self._world.now_ns()))
+        if step.due_ns is not None:
+            await self._world.sleep(max(0, step.due_ns - self._world.now_ns()))
+            step.due_ns = None
+            self.on_free_lane()
         done = await self._strike(op, gap_ns)
         if done.type == "ok" and isinstance(op.value, Disruption) and lanes != ALL:
             self._late_ns[lanes[0]] = done.value.injected_ns - present.time

@@ -147,6 +147,13 @@ def test_a_fault_that_strikes_late_keeps_its_length() -> None:
     assert world.struck == [("pause", 1.4), ("resume", 1.9)]
 
 
+def test_a_fault_does_not_overtake_a_heal_that_waits() -> None:
+    world = Timed(before={"partition": 0.6})
+    partition = "{at: 1s, fault: partition, shape: isolate, nodes: n2, for: 1s}"
+    play(world, f"[{partition}, {{at: 2.1s, fault: pause, nodes: n1, for: 1s}}]")
+    assert world.struck == [("partition", 1.6), ("heal-partition", 2.6), ("pause", 2.6), ("resume", 3.6)]
+
+
 def test_the_machine_of_a_node_ends_a_brief_pause() -> None:
     world = Timed()
     play(world, "- {at: 1s, fault: pause, nodes: n1, for: 7ms}")
