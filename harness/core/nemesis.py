@@ -7,7 +7,7 @@ On real nodes, steps in different lanes run beside each other (`lanes.py`). A re
 if a fault is due that does not need these nodes. `Unfinished` remembers this work, and later faults wait for it if they must.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -242,20 +242,19 @@ class Nemesis:
                 step, time=end.time - int((end.time - step.time) * factor)
             )
 
-    async def settle(self, examine: Callable[[], Awaitable[Evidence]]) -> Evidence:
-        """Records the step that ends a round. Heals what is broken, and then returns the result of `examine`."""
+    def begin_settle(self) -> Op:
+        """Records the step that ends a round, and returns it. The time of the plan stands still until `end_settle`."""
         step = self.remaining[0]
-        invocation = self._recorder.invoke(self._aim(Op(NEMESIS, "invoke", "", None, step.fault)))
         self._invoked += 1
         self._settles_ns = self._settled_ns = step.time
-        await self.heal_all()
-        evidence = await examine()
+        return self._recorder.invoke(self._aim(Op(NEMESIS, "invoke", "", None, step.fault)))
+
+    def end_settle(self, invocation: Op, evidence: Evidence) -> None:
         self._recorder.complete(invocation.complete_as("ok", evidence))
         self.victims.clear()
         self._late_ns.clear()
         self._is_failing_over = False
-        self.lag_ns, self._settles_ns = self._world.now_ns() - step.time, 0
-        return evidence
+        self.lag_ns, self._settles_ns = self._world.now_ns() - self._settled_ns, 0
 
     def record_left_out(self, reason: str = "") -> None:
         """Records the planned faults that were never injected. With a `reason`, the run has tested too little."""

@@ -30,7 +30,7 @@ class Participant:
         """Returns the faults of a round, which it may hold back."""
         return faults
 
-    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+    async def after_round(self, number: int, *, is_loaded: bool) -> str:
         """The nodes are back after a round that is not the last. Returns why the run cannot go on, or "".
 
         Clients rest meanwhile, unless the cluster `is_loaded`.
@@ -40,7 +40,7 @@ class Participant:
     async def wind_down(self) -> None:
         """The last fault has ended, and the nodes begin to recover."""
 
-    async def examine(self) -> None:
+    async def before_final_reads(self) -> None:
         """The nodes have recovered. No final read has changed them yet."""
 
     async def finish(self) -> None:
@@ -69,9 +69,9 @@ class Participants(Participant):
             faults = each.delay_faults(faults)
         return faults
 
-    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+    async def after_round(self, number: int, *, is_loaded: bool) -> str:
         for each in self._all:
-            if problem := await each.examine_round(number, is_loaded=is_loaded):
+            if problem := await each.after_round(number, is_loaded=is_loaded):
                 return problem
         return ""
 
@@ -79,9 +79,9 @@ class Participants(Participant):
         for each in self._all:
             await each.wind_down()
 
-    async def examine(self) -> None:
+    async def before_final_reads(self) -> None:
         for each in self._all:
-            await each.examine()
+            await each.before_final_reads()
 
     async def finish(self) -> None:
         for each in self._all:

@@ -35,9 +35,7 @@ async def run_rounds(session: Session) -> None:
                 await examiner.settle(participants)
             await load.finish()
 
-        if (
-            session.stopping.is_set()
-        ):  # something is wrong, and the user wants to examine the cluster as it is
+        if session.stopping.is_set():  # the user wants to examine a failure in the cluster as it is
             await observation.stop(wait=False)
             session.world.keep()
             return
@@ -60,7 +58,7 @@ async def run_rounds(session: Session) -> None:
 
         # Clients read every key.
         session.recorder.begin("final")
-        await participants.examine()
+        await participants.before_final_reads()
         for part in session.parts():
             await read_final_state(part, new_key)
         await participants.finish()

@@ -77,7 +77,7 @@ class Audits(Participant):
         self._keys.wanted += await self._ask_judge(self._follower.list_unsettled)
         await self._ask_judge(self._follower.recall_latest)
 
-    async def examine(self) -> None:
+    async def before_final_reads(self) -> None:
         """Reads the sample. Keys that cannot be read now get final reads."""
         waiting = [key for retired in (*self._waiting, *self._recent) for key in retired.keys]
         unread = [*dict.fromkeys([*waiting, *sorted(self._keys.list_retired())])]

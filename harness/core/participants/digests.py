@@ -58,7 +58,7 @@ class Digests(Participant):
                 return
             await world.sleep(DIGEST_PAUSE_NS)
 
-    async def examine_round(self, number: int, *, is_loaded: bool) -> str:
+    async def after_round(self, number: int, *, is_loaded: bool) -> str:
         world, began_ns = self.session.world, self.session.world.now_ns()
         if "digests" in self.session.header.waived or self._loaded_ns > began_ns * LOADED_SHARE_MAX:
             return ""
@@ -80,7 +80,7 @@ class Digests(Participant):
             "" if is_done(answers) else "the members did not report the same digest within the recovery time"
         )
 
-    async def examine(self) -> None:
+    async def before_final_reads(self) -> None:
         await self._compare(lambda answers: bool(find_arrivals(answers)), stage="after")
 
     async def _compare(self, is_done: Callable[[Answers], bool], **meta: object) -> Answers:

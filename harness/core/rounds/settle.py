@@ -42,23 +42,18 @@ class Examiner:
     async def settle(self, participant: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
         session, load = self._session, self._load
-        evidence = await load.beside(session.nemesis.settle(lambda: self._examine(participant)))
+        problem = await load.beside(self._examine(participant))
         session.keys.end_round()
-        if problem := evidence.after.get("problem"):
+        if problem:
             load.end_early(f"after round {load.rounds}, {problem}")
         elif session.test.fail_fast and session.follower and await self._alarms.find_anomaly():
             session.stopping.set()
 
-    def start_stopwatch(self) -> Stopwatch:
-        """Returns a stopwatch for the present round. If the round has had one, the new one continues its time."""
-        load, earlier = self._load, self._stopwatch
-        if earlier is not None and earlier.round == load.rounds:
-            return earlier.resume()
-        self._stopwatch = Stopwatch(self._session, load.rounds, load.stopped_ns)
-        return self._stopwatch
-
-    async def _examine(self, participant: Participant) -> Evidence:
+    async def _examine(self, participant: Participant) -> str:
+        """Returns why the run cannot go on, or ""."""
         session, world = self._session, self._session.world
+        step = session.nemesis.begin_settle()
+        await session.nemesis.heal_all()
         began_ns = world.now_ns()
         await start_exited_nodes(session)
         stopwatch = self.start_stopwatch()
@@ -76,9 +71,7 @@ class Examiner:
             problem = await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
             if self._load.has_more_rounds and not problem:
-                problem = await participant.examine_round(
-                    self._load.rounds, is_loaded=self._load.is_continuous
-                )
+                problem = await participant.after_round(self._load.rounds, is_loaded=self._load.is_continuous)
             for task in tasks:
                 await task
         finally:
@@ -90,7 +83,17 @@ class Examiner:
             read += len(own) - len(await audit(part, own))
         found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
         found |= {"problem": problem} if problem else {}
-        return Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
+        evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
+        session.nemesis.end_settle(step, evidence)
+        return problem
+
+    def start_stopwatch(self) -> Stopwatch:
+        """Returns a stopwatch for the present round. If the round has had one, the new one continues its time."""
+        load, earlier = self._load, self._stopwatch
+        if earlier is not None and earlier.round == load.rounds:
+            return earlier.resume()
+        self._stopwatch = Stopwatch(self._session, load.rounds, load.stopped_ns)
+        return self._stopwatch
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
         return part.keys.choose_for_round(part.workload, count, is_loaded=self._load.is_continuous)

@@ -54,7 +54,7 @@ def compare(answers: Answers, *, first: Any = (0, "empty"), left: tuple[str, ...
             session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
         )
         session.recorder.begin("final")
-        await Digests(session).examine()
+        await Digests(session).before_final_reads()
 
     world.run(run())
     history = read_journal(session.journal.bytes())

@@ -181,14 +181,13 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
         world = Timed()
         session = prepare(world, failover_seconds, faults=[PAUSE], time_seconds=20, seed=1, **more)
 
-        async def examine() -> Evidence:
-            return Evidence(True, "", 0, 0)
-
         async def main() -> None:
             load = Load(session)
             await load.start(lambda faults: faults)
             while await load.run_round():
-                await session.nemesis.settle(examine)
+                step = session.nemesis.begin_settle()
+                await session.nemesis.heal_all()
+                session.nemesis.end_settle(step, Evidence(True, "", 0, 0))
             await load.finish()
 
         world.run(main())
