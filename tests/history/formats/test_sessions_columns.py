@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec import UNSET
 
-from sunder.harness.plugins.formats import sessions
+from sunder.harness.plugins.formats import sessions, sessions_columns
 from sunder.history.compiled import NoColumns
-from sunder.history.formats import catalog, sessions_columns
+from sunder.history.formats import catalog
 from sunder.history.formats.meaning import interpret
 from sunder.history.steps import Transactions, read_transactions
 
