@@ -25,7 +25,7 @@ from sunder.history.history import History
 from sunder.history.stored import Stored
 
 
-class Endless:
+class Endless(Checker):
     name = "availability"
 
     def check(self, history: History) -> Verdict:
