@@ -34,31 +34,27 @@ FAULT_SECONDS = 20
 """The time between two faults. Each is short, because the only node serves nobody meanwhile."""
 
 
-class Losses:
-    """Destroys data just before an auditor reads it. Only sunder's own process has this object."""
-
-    def __init__(self) -> None:
-        self.began, self.seconds = time.monotonic(), float(os.environ["SOAK_SECONDS"])
-        self.early: set[str] = set()
-        self.planted: dict[str, list[str]] = {}
-
-    def before_read(self, db: redis.Redis, key: str) -> None:
-        share = (time.monotonic() - self.began) / self.seconds
-        if share < 1 / 3:
-            self.early.add(key)
-        if "write" not in self.planted and (generation_of(key) or 0) >= 5 and db.delete(key):
-            self.note("write", [key])
-        if "old keys" not in self.planted and share > 1:
-            old = random.sample(sorted(self.early - {*self.planted["write"]}), max(1, len(self.early) // 100))
-            db.delete(*old)
-            self.note("old keys", old)
-
-    def note(self, what: str, keys: list[str]) -> None:
-        self.planted[what] = keys
-        Path("planted.json").write_text(json.dumps(self.planted))
+CLIENTS = 10
+"""The clients of the load have the numbers below this one. sunder's own readers have others."""
 
 
-losses: list[Losses] = []
+def plant_losses(db: redis.Redis, key: str) -> None:
+    """Destroys data just before an auditor reads it. Auditors run in several processes, so files say what is done."""
+    place, generation = Path(os.environ["SOAK_PLACE"]), generation_of(key) or 0
+    if 5 <= generation < 100 and not (place / "write.json").exists() and db.exists(key):
+        destroy(db, place / "write.json", [key])
+    is_over = time.time() - (place / "began").stat().st_mtime > float(os.environ["SOAK_SECONDS"])
+    if is_over and not (place / "old keys.json").exists():
+        generations = {name.decode(): generation_of(name.decode()) or 0 for name in db.scan_iter(count=1000)}
+        newest = max(generations.values())
+        early = sorted(name for name, number in generations.items() if 0 < number < newest / 3)
+        destroy(db, place / "old keys.json", random.sample(early, max(1, len(early) // 100)))
+
+
+def destroy(db: redis.Redis, note: Path, keys: list[str]) -> None:
+    with suppress(FileExistsError), note.open("x") as file:  # another process may have come first
+        json.dump(keys, file)
+        db.delete(*keys)
 
 
 class Client(sunder.Client):
@@ -66,8 +62,8 @@ class Client(sunder.Client):
         self.db = redis.Redis(node.address, node.port, retry=None)
 
     def read(self, key):
-        if losses:
-            losses[0].before_read(self.db, key)
+        if self.number >= CLIENTS and generation_of(key) is not None:
+            plant_losses(self.db, key)
         return self.db.get(key)
 
     def write(self, key, value):
@@ -83,7 +79,7 @@ class OneRedis(sunder.Database):
         return f"exec redis-server --protected-mode no --save '' --dir {self.data} {log}"
 
     def set_up(self, cluster):
-        losses[:] = [Losses()]
+        Path(os.environ["SOAK_PLACE"], "began").touch()
 
 
 class Measured(NamedTuple):
@@ -107,10 +103,14 @@ def measure(minutes: float, place: Path) -> Measured:
     kinds = zip(range(FAULT_SECONDS, seconds - 5, FAULT_SECONDS), cycle(["kill", "pause"]), strict=False)
     faults = "".join(f"- {{at: {at}s, for: 1s, fault: {kind}, nodes: n1}}\n" for at, kind in kinds)
     (place / "faults.yaml").write_text(faults)
-    words = f"run --nodes 1 --rate max --time {seconds}s --faults faults.yaml --client"
+    words = (
+        f"run --nodes 1 --concurrency {CLIENTS} --rate max --time {seconds}s --faults faults.yaml --client"
+    )
     command = [sys.executable, "-m", "sunder", *words.split(), str(Path(__file__).resolve())]
     peak_mb = 0.0
-    with subprocess.Popen(command, cwd=place, env=os.environ | {"SOAK_SECONDS": str(seconds)}) as run:
+    with subprocess.Popen(
+        command, cwd=place, env=os.environ | {"SOAK_SECONDS": str(seconds), "SOAK_PLACE": str(place)}
+    ) as run:
         while run.poll() is None:
             peak_mb = max(peak_mb, measure_memory_mb(run.pid))
             time.sleep(0.5)
@@ -125,7 +125,7 @@ def measure(minutes: float, place: Path) -> Measured:
         each["checker"]: each for each in json.loads((folder / run_files.RESULTS).read_text())["results"]
     }
     named = {each["key"] for each in checks["linearizability"]["anomalies"]}
-    planted: dict[str, list[str]] = json.loads((place / "planted.json").read_text())
+    planted: dict[str, list[str]] = {each.stem: json.loads(each.read_text()) for each in place.glob("*.json")}
     found = {what: len(named.intersection(keys)) for what, keys in planted.items()}
     sent, size = checks["availability"]["evidence"]["sent"], (folder / run_files.HISTORY).stat().st_size
     print(
@@ -142,8 +142,8 @@ def measure(minutes: float, place: Path) -> Measured:
 
 
 def main(short_minutes: float = 5, long_minutes: float = 30) -> int:
-    with tempfile.TemporaryDirectory() as place:
-        short, long = measure(short_minutes, Path(place)), measure(long_minutes, Path(place))
+    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
+        short, long = measure(short_minutes, Path(first)), measure(long_minutes, Path(second))
     print(f"\nthe long run needs {long.memory_mb / short.memory_mb:.2f} times the memory of the short one")
     is_small = long.memory_mb <= min(MEMORY_MB_MAX, GROWTH_MAX * short.memory_mb)
     return 0 if is_small and long.verdict_seconds <= VERDICT_SECONDS_MAX and long.has_found_both else 1
