@@ -1,7 +1,7 @@
 # The built-in Dynamo store in containers, under partitions, kills and clock skew (docs/guides/nightly.md).
 #
 #   sunder campaign examples/dynamo-night.yaml
-#   sunder campaign examples/dynamo-night.yaml --plant lww-wall-clock --budget 3m    # a red night
+#   sunder campaign examples/dynamo-night.yaml --plant lww-wall-clock --budget 3m --workers 1    # a red night
 
 workloads: [register, set, cart]
 nemeses: [[partition, kill, clock]]

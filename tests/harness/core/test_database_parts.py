@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
+from building import guarantees_of, problems_of, program_of
 
 import sunder
-from tests.building import guarantees_of, problems_of, program_of
 
 FORMER_NAMES = """
     arguments back_up bind change_members chosen chosen_client client_options client_port client_type collect converges
