@@ -155,10 +155,13 @@ async def test_slow_fsyncs_delay_writes(c: Cluster) -> None:
 
 @everywhere
 async def test_disk_faults_without_an_affected_write_are_not_verified(c: Cluster) -> None:
-    await c.world.sleep(3 * SECOND)  # nodes still write for a short time after they have started
     for fault in (SlowFsync(("n2",), 50), FillDisk(("n2",))):
-        assert not (await c.world.inject(fault)).verified, fault
-        assert not (await c.world.inject(MendDisk(("n2",)))).fired
+        for _ in range(4):  # nodes still write for a while after they have started, or after an earlier scene
+            await c.world.sleep(3 * SECOND)
+            injected, mended = await c.world.inject(fault), await c.world.inject(MendDisk(("n2",)))
+            if not mended.fired:
+                break
+        assert not (injected.verified or mended.fired), fault
 
 
 @pytest.mark.proves("fill-disk", "mend-disk")
