@@ -23,7 +23,7 @@ from sunder.harness.core.transport import Transport
 from sunder.harness.judging.result import Recorded
 from sunder.history.alarms import Processes
 from sunder.history.cluster_state import ClusterState
-from sunder.history.generator import NEVER
+from sunder.history.generator import NEVER, Generator
 from sunder.history.recorder import Recorder
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, tag_of
@@ -32,6 +32,7 @@ from sunder.nemeses.membership import RingFault
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
     from sunder.harness.core.database import Database
+    from sunder.harness.core.session import Session
     from sunder.harness.core.test import Test
 
 Tell = Callable[[bool, str], None]
@@ -236,12 +237,8 @@ class RunningWorld(Protocol):
         """Returns the class to use for this client. It may run in another process, where faults can reach the load."""
         ...
 
-    @property
-    def start_workers(self) -> Callable[[int, int], WorkerProcess] | None:
-        """Starts a client process for core/workers/pool.py, with its two file descriptors. Blocks.
-
-        None if the clients run in this process, or if they are programs.
-        """
+    def open_pool(self, session: Session) -> Pool | None:
+        """Returns a pool for the load of this run, or None if the interpreter is fast enough."""
         ...
 
     # Observations. None of them affects a simulated run.
@@ -287,21 +284,19 @@ class RunningWorld(Protocol):
         ...
 
 
-class WorkerProcess(Protocol):
-    """A process that runs clients at high rates (core/workers/pool.py)."""
+class Pool(Protocol):
+    """Clients that take their operations straight from the generator, because the interpreter would be too slow for them."""
 
-    def send(self, message: object) -> None:
-        """Does nothing if the process has ended."""
+    async def start(self, operations: Generator) -> Generator:
+        """Starts the clients. Returns a generator that only ever waits. While it is asked, they perform these operations."""
         ...
 
-    def has_ended(self) -> bool: ...
-
-    def kill(self) -> None:
-        """Kills the process and its children, but does not wait for that."""
+    async def finish(self, grace_ns: int) -> None:
+        """Waits this long for the open operations, and ends the clients."""
         ...
 
-    def end(self) -> None:
-        """Frees everything that belongs to the process."""
+    def close(self) -> None:
+        """Ends all clients at once. May be called more than once."""
         ...
 
 

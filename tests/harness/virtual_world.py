@@ -49,7 +49,6 @@ class VirtualWorld:
     fault."""
 
     restart_ns = 0
-    start_workers: Any = None
 
     def __init__(
         self,
@@ -109,6 +108,8 @@ class VirtualWorld:
 
     def endpoint(self, node: str) -> tuple[str, int]:
         return self.controls[node].endpoint
+
+    def open_pool(self, session: Any) -> Any: ...
 
     def host(self, client: Any, use: str) -> Any:
         return client

@@ -14,8 +14,7 @@ from sunder.harness.core.parts import Timing
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.rounds.service import OUTAGE_OPERATIONS, ServiceWatch, find_patience_ns, is_down
 from sunder.harness.core.session import Session
-from sunder.harness.core.workers.placement import find_obstacle, uses_pool
-from sunder.harness.core.workers.pool import Pool
+from sunder.harness.core.world import Pool
 from sunder.history.generator import (
     MS,
     NEVER,
@@ -28,7 +27,6 @@ from sunder.history.generator import (
     time_limit,
     wait_until,
 )
-from sunder.history.op import SHARED_PROCESS
 from sunder.nemeses.fault import Settle
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule, split_round
 
@@ -47,9 +45,6 @@ FAILOVERS, STRETCH_MAX = 2, 2.0
 
 TICK_NS = 1
 """A step waits this long after the answer that it has waited for. Otherwise, a replay could change their order."""
-
-LAG_EVENTS_MAX = 60_000
-"""At the highest rate, clients wait while the judge is this many events behind."""
 
 
 class _Continued:
@@ -85,8 +80,7 @@ class Load:
         self._is_striking, self._limit_ns = False, NEVER
         self._aiming: Any = None
         self._patience_ns = find_patience_ns(session)
-        start_workers = session.world.start_workers if uses_pool(test) else None
-        self._pool = start_workers and Pool(session, start_workers, self._is_judge_behind)
+        self._pool: Pool | None = None
         self._interpreter = Interpreter(
             session.world,
             any_of(),
@@ -118,15 +112,12 @@ class Load:
         self._delay = delay
         if test.schedule is not None:
             return
-        if obstacle := find_obstacle(test):
-            session.recorder.observe(SHARED_PROCESS, obstacle)
         client, faults = test.database.client(), self._nemesis.active_families
         operations = session.keys.retire_during(
             shape_load(test.workload, test.workload_options, client, faults)
         )
-        self._operations = self._pool.hand_out(operations) if self._pool else _Continued(operations)
-        if self._pool:
-            await self._pool.start()
+        self._pool = session.world.open_pool(session)
+        self._operations = await self._pool.start(operations) if self._pool else _Continued(operations)
 
     @property
     def has_more_rounds(self) -> bool:
@@ -324,13 +315,6 @@ class Load:
         return (
             LATENESS_NS_MAX if test.script else min(LATENESS_NS_MAX, int(test.interval_ns * LATENESS_SHARE))
         )
-
-    def _is_judge_behind(self) -> bool:
-        """Whether clients without pauses must wait for the judge."""
-        follower = self._session.follower
-        if follower is None or self._test.rate != math.inf:
-            return False
-        return self._session.keys.events - follower.events > LAG_EVENTS_MAX
 
 
 def _find_place(event: Any) -> tuple[int, int]:

@@ -17,12 +17,12 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple, get_args
+from typing import Any, ClassVar, NamedTuple, Protocol, get_args
 
 from sunder.harness.common import limits
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import Client, Node
-from sunder.harness.core.world import Use, WorkerProcess
+from sunder.harness.core.world import Use
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 
@@ -50,11 +50,29 @@ class Process:
         raise NotImplementedError
 
 
+class WorkerProcess(Protocol):
+    """A process that performs whole operations (pool/pool.py)."""
+
+    def send(self, message: object) -> None:
+        """Does nothing if the process has ended."""
+        ...
+
+    def has_ended(self) -> bool: ...
+
+    def kill(self) -> None:
+        """Kills the process and its children, but does not wait for that."""
+        ...
+
+    def end(self) -> None:
+        """Frees everything that belongs to the process."""
+        ...
+
+
 class Launcher:
     """Starts processes for the clients of one run, and sends signals to them. By default, they run on this machine."""
 
     start_workers: Callable[[int, int], WorkerProcess] | None = None
-    """Starts a process that performs whole operations, if the clients can do that (see `RunningWorld`)."""
+    """Starts a process for the pool, with its two file descriptors. Blocks. None if the clients are programs."""
 
     def begin(self) -> None:
         """Called on the event loop before the first process starts."""

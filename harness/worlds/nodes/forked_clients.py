@@ -4,7 +4,7 @@ A server process loads the client's code once. For each client, it makes a copy 
 methods of the client then run in this copy. Calls travel as pickles, because arguments may be any Python object.
 
 At high rates, one call for each request would cost too much. Some copies then perform whole operations of the load by
-themselves (core/workers/pool.py).
+themselves (pool/pool.py).
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
 from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster.connection import hide_messages
-from sunder.harness.core.workers.worker import work
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
     KILLED,
@@ -44,6 +43,7 @@ from sunder.harness.worlds.nodes.client_processes import (
     read_local_state,
     signal_group,
 )
+from sunder.harness.worlds.nodes.pool.worker import work
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.workloads.connection import Definite, Indefinite
 

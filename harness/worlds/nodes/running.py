@@ -22,6 +22,7 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
+from sunder.harness.core.session import Session
 from sunder.harness.core.transport import Refused, Silence
 from sunder.harness.core.world import (
     DatabaseFault,
@@ -30,7 +31,6 @@ from sunder.harness.core.world import (
     Support,
     Unsupported,
     Use,
-    WorkerProcess,
     Written,
     by_others,
 )
@@ -43,6 +43,7 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.points import Points
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.observer import observe
+from sunder.harness.worlds.nodes.pool.pool import Pool, open_pool
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.standbys import await_life
@@ -386,9 +387,8 @@ class NodesWorld:
     def host(self, client: type[Client], use: Use) -> type[Client]:
         return client if self._clients is None else self._clients.host(client, use)
 
-    @property
-    def start_workers(self) -> Callable[[int, int], WorkerProcess] | None:
-        return self._clients and self._clients.launcher.start_workers
+    def open_pool(self, session: Session) -> Pool | None:
+        return open_pool(session, self._clients)
 
     def transport(self, node: str, *, client: str) -> NodeTransport:
         """Returns a new connection to the node."""

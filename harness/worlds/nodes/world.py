@@ -15,9 +15,9 @@ from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.parts import Deployment, Diagnostics, Releases
 from sunder.harness.core.test import Test
-from sunder.harness.core.workers.placement import needs_processes
 from sunder.harness.core.world import World
 from sunder.harness.judging import run_files
+from sunder.harness.worlds.nodes.pool.placement import needs_processes
 
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.node import RunningNode

@@ -27,11 +27,12 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.formation import connections_of
 from sunder.harness.core.participants.new_keys import NewKeyProof
-from sunder.harness.core.workers.placement import needs_processes
 from sunder.harness.core.world import Output, Summary
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.forked_clients import fork_clients
+from sunder.harness.worlds.nodes.pool.placement import needs_processes
+from sunder.harness.worlds.nodes.pool.pool import open_pool
 from sunder.history.alarms import Processes
 from sunder.history.journal import read_journal
 from sunder.nemeses.schedule import Schedule, TimedOp
@@ -118,6 +119,9 @@ class Running(VirtualWorld):
     def endpoint(self, node: str) -> tuple[str, int]:
         return "127.0.0.1", server.server_address[1]
 
+    def open_pool(self, session: Any) -> Any:
+        return open_pool(session, self.clients)
+
     async def scrape(self, node: str) -> None: ...
 
     async def processes(self, *, recovered: bool) -> Processes:
@@ -139,7 +143,6 @@ class Loopback(sunder.RealWorld):
         world.cluster, test = cluster, cluster.test
         if needs_processes(test):
             world.clients = fork_clients(type(test.database).client, {}, test.concurrency)
-            world.start_workers = world.clients.launcher.start_workers
         return world
 
 

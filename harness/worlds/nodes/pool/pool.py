@@ -19,6 +19,7 @@ another worker. If the process does not confirm, the pool kills it. The death of
 import asyncio
 import contextlib
 import fcntl
+import math
 import os
 import socket
 import sys
@@ -35,11 +36,12 @@ from sunder.harness.common.processes import count_cores
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.session import Session
-from sunder.harness.core.workers import messages
-from sunder.harness.core.workers.messages import Abandon, Job, Routes
-from sunder.harness.core.world import WorkerProcess
+from sunder.harness.worlds.nodes.client_processes import ClientProcesses, WorkerProcess
+from sunder.harness.worlds.nodes.pool import messages
+from sunder.harness.worlds.nodes.pool.messages import Abandon, Job, Routes
+from sunder.harness.worlds.nodes.pool.placement import find_obstacle, suits_pool
 from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
-from sunder.history.op import NO_CONNECTION, Op
+from sunder.history.op import NO_CONNECTION, SHARED_PROCESS, Op
 from sunder.workloads import BUILT_IN_WORKLOADS
 from sunder.workloads.several import parts_of
 
@@ -57,6 +59,9 @@ STALE_NS = SECOND
 
 CONFIRM_NS = 2 * SECOND
 """How long a process may take to confirm that a worker has ended."""
+
+LAG_EVENTS_MAX = 60_000
+"""At the highest rate, clients wait while the judge is this many events behind."""
 
 BUFFER_BYTES = 256 * 1024
 ERRORS_MAX = 10
@@ -83,18 +88,10 @@ class _Worker:
 
 
 class Pool:
-    """The workers of a run. Call `start`, let the interpreter run `hand_out(...)`, then call `finish`, and always `close`.
+    """The workers of a run. Let the interpreter run what `start` returns, then call `finish`, and always `close`."""
 
-    No operations begin while `is_held` returns True.
-    """
-
-    def __init__(
-        self,
-        session: Session,
-        start_workers: Callable[[int, int], WorkerProcess],
-        is_held: Callable[[], bool] = lambda: False,
-    ) -> None:
-        self._session, self._start_workers, self._is_held = session, start_workers, is_held
+    def __init__(self, session: Session, start_workers: Callable[[int, int], WorkerProcess]) -> None:
+        self._session, self._start_workers = session, start_workers
         self._recorder, self._now_ns = session.recorder, session.world.now_ns
         self._workers = [_Worker(number) for number in range(session.test.concurrency)]
         self._decode = msgspec.json.Decoder(Op).decode_lines
@@ -120,8 +117,9 @@ class Pool:
 
     # Start and end
 
-    async def start(self) -> None:
+    async def start(self, operations: Generator) -> Generator:
         """Starts the workers. Raises UsageError if another process cannot load the client."""
+        self._operations = operations
         ends = socket.socketpair(type=socket.SOCK_DGRAM)
         self._sending, self._tickets = map(self._resources.enter_context, ends)
         self._sending.setblocking(False)
@@ -141,6 +139,7 @@ class Pool:
             self._session.world.spawn(self._keep_running(process, self._workers[i::count]), name="workers")
             for i, process in enumerate(processes)
         ]
+        return self
 
     async def finish(self, grace_ns: int) -> None:
         """Waits this long for the open operations, and ends the workers."""
@@ -164,18 +163,13 @@ class Pool:
 
     # Tickets
 
-    def hand_out(self, operations: Generator) -> Generator:
-        """Returns a generator that only ever waits. As long as it is asked, the workers perform these operations."""
-        self._operations = operations
-        return self
-
     def op(self, ctx: Context) -> Step | None:
         self._read_events()
         self._raise_failure()
         if self._invoked >= BATCH or ctx.time >= self._measured_ns + FEED_NS_MAX:
             self._gap_ns = max(1, (ctx.time - self._measured_ns) // max(1, self._invoked))
             self._measured_ns, self._invoked = ctx.time, 0
-        is_held = self._is_held()
+        is_held = self._is_judge_behind()
         if ctx.time > self._invoked_ns + STALE_NS:
             self._take_back()
             self._waiting, self._invoked_ns = 0, ctx.time
@@ -184,6 +178,13 @@ class Pool:
         if not is_held and not self._send_tickets(ctx, max(2 * len(self._workers), AHEAD_NS // self._gap_ns)):
             return None
         return Pending(ctx.time + min(max(FEED_NS_MIN, BATCH * self._gap_ns), FEED_NS_MAX), steady=True), self
+
+    def _is_judge_behind(self) -> bool:
+        """Whether clients without pauses must wait for the judge."""
+        session = self._session
+        if session.follower is None or session.test.rate != math.inf:
+            return False
+        return session.keys.events - session.follower.events > LAG_EVENTS_MAX
 
     def _send_tickets(self, ctx: Context, wanted: int) -> bool:
         """Sends the operations that are due, until `wanted` tickets wait. Returns False if the generator has ended."""
@@ -356,3 +357,11 @@ class Pool:
     def _reads_only(self, op: Op) -> bool:
         parts = parts_of(self._session.workload)
         return op.f == "get" or any(part.reads_only(op) for part in BUILT_IN_WORKLOADS if part in parts)
+
+
+def open_pool(session: Session, clients: ClientProcesses | None) -> Pool | None:
+    """Returns a pool if the run has a high rate. If it cannot have one, records why."""
+    if obstacle := find_obstacle(session.test):
+        session.recorder.observe(SHARED_PROCESS, obstacle)
+    start_workers = clients.launcher.start_workers if clients else None
+    return Pool(session, start_workers) if start_workers and suits_pool(session.test) else None

@@ -19,12 +19,12 @@ KEYS_MAX = 1_000
 
 def needs_processes(test: Test) -> bool:
     """Whether clients in Python leave sunder's process. A replay gets the same answer as its run."""
-    return "client" in test.families or (_is_fast(test) and not find_obstacle(test))
+    return "client" in test.families or suits_pool(test)
 
 
-def uses_pool(test: Test) -> bool:
-    """Whether these processes perform whole operations. A replay gives each operation to a certain client instead."""
-    return _is_fast(test) and not find_obstacle(test) and test.schedule is None
+def suits_pool(test: Test) -> bool:
+    """Whether these processes can perform whole operations of the load, and the rate calls for that."""
+    return _is_fast(test) and not find_obstacle(test)
 
 
 def _is_fast(test: Test) -> bool:

@@ -22,7 +22,7 @@ from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff, Worker
 from sunder.harness.core.transport import Transport
-from sunder.harness.core.workers.messages import (
+from sunder.harness.worlds.nodes.pool.messages import (
     CONNECTING,
     ENDED,
     ERROR,
