@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -50,3 +50,37 @@ def explain_malformed(checker: str, guarantee: Any) -> str:
         shown = msgspec.json.encode(guarantee).decode()[:60]
         return f"the header declares {checker} as {shown}, which is not valid: {message}"
     return ""
+
+
+def read_level(checker: str, level: Any) -> Any:
+    """Returns a checker's guarantee for an entry of `Database.guarantees`: the name of a level, parameters, or None.
+
+    Raises ValueError if the entry is not valid.
+
+    >>> read_level("counter", "eventual")["reads"], read_level("queue", "fifo")["order"], read_level("lock", None)
+    ('final', 'fifo', True)
+    """
+    kind = CHECKERS[checker]
+    consistent = {name: {"consistency": name} for name in kind.levels} if kind.levels[1:] else {}
+    named: dict[str, Any] = {"linearizable": True, **consistent, **kind.other_levels}
+    given = kind.usual_level if level is None else level
+    parameters = named.get(given, given) if isinstance(given, str) else given
+    if parameters is False:
+        raise ValueError(
+            f'False would judge nothing; to leave it out, add `checks = sunder.Checks(waived={{"{checker}": REASON}})`'
+        )
+    if isinstance(parameters, dict) and isinstance(kind.usual_level, str):  # they must not weaken the level
+        own = cast("dict[str, Any]", parameters)
+        usual: Any = named.get(str(own.get("consistency", kind.usual_level)))
+        parameters = (usual if isinstance(usual, dict) else {}) | own
+    try:
+        return msgspec.to_builtins(msgspec.convert(parameters, kind.guarantee or Any))
+    except msgspec.ValidationError:
+        known = f"{list_level_names(checker)}, or the parameters of the checker {checker}"
+        raise ValueError(f"{given!r} is unknown; use {known} (see `sunder docs checkers`)") from None
+
+
+def list_level_names(checker: str) -> str:
+    """Returns the levels that `read_level` knows for a checker, as text."""
+    kind = CHECKERS[checker]
+    return ", ".join(dict.fromkeys((*kind.levels, *kind.other_levels))) or "linearizable"

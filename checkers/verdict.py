@@ -188,6 +188,10 @@ class Checker:
     With None, it counts in every run whose workload lists it."""
     levels: ClassVar[tuple[str, ...]] = ()
     """The consistency levels at which it can judge. If there are several, the guarantee's `consistency` chooses one."""
+    usual_level: ClassVar[str | bool | None] = True
+    """The level of a database that names none. True means the defaults of the guarantee. With None, it must name one."""
+    other_levels: ClassVar[Mapping[str, Any]] = {}
+    """Further names of levels, each with the guarantee that it stands for."""
     also_reads: ClassVar[tuple[str, ...]] = ()
     """Other checkers whose guarantees it needs to know."""
     only_if_guaranteed: ClassVar[bool] = False

@@ -1,17 +1,38 @@
 """Clients read, write, and compare-and-set registers."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from sunder.history.generator import Ask, Context
-from sunder.workloads.pass_through import workload
-from sunder.workloads.workload import Options
+from sunder.workloads.markers import mark_with
+from sunder.workloads.pass_through import PassThrough, workload
+from sunder.workloads.registers import declare_register, try_new_key
+from sunder.workloads.workload import Declaration, Options, Perform
+
+
+class _CasRegister(PassThrough, frozen=True, kw_only=True):
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        has_parameters = isinstance(database.levels.get(self.name), dict | bool)
+        if database.keeps_siblings and not has_parameters:
+            raise ValueError(
+                "`write` takes a context, so the database keeps siblings: use --workload register"
+            )
+        return declare_register(self.name, database)
+
+    async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
+        await try_new_key(perform, guarantees, compares=True)
 
 
 @workload(
+    _CasRegister,
     checkers=("linearizability", "availability", "logs"),
     values={"get": None, "put": int, "cas": tuple[int, int]},
     empty_at_first=True,
     final_f="get",
     generation_operations_max=20_000,
     reads=frozenset({"get"}),
+    markings=(mark_with("cas-register", "put", "get"),),
+    may_ignore_key=True,
 )
 def cas_register(ctx: Context, i: int, options: Options) -> Ask:
     """Reads, writes and compare-and-sets of registers. Finds stale reads and lost updates.

@@ -1,7 +1,7 @@
 """The requests that clients can send to a system under test, and the two kinds of errors."""
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -44,6 +44,15 @@ class Position(int):
 
 Value = int | str
 """What workloads store: the unique number of a write, or text that starts with this number (body.py)."""
+
+
+class Content(NamedTuple):
+    """What a read of a key must return."""
+
+    type: Any = Value | None
+    description: str = "a whole number, text or None"
+    empty: Any = None
+    """What the history records if the client returns None."""
 
 
 class Siblings(msgspec.Struct, frozen=True):

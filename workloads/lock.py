@@ -1,5 +1,6 @@
 """Clients acquire locks and release them. Two clients must never hold the same lock."""
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -7,8 +8,8 @@ import msgspec
 from sunder.history.generator import Ask, Context
 from sunder.history.op import HOLD, Op
 from sunder.history.recorder import Recorder
-from sunder.workloads.pass_through import PassThroughInvoker, workload
-from sunder.workloads.workload import Options
+from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
+from sunder.workloads.workload import Options, Perform
 
 LOCKS = 3
 OPERATIONS_PER_LOCK = 200
@@ -44,7 +45,16 @@ class _Invoker(PassThroughInvoker):
         return done
 
 
+class _Lock(PassThrough, frozen=True, kw_only=True):
+    async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
+        if all([(await perform(client, Ask("acquire", "held"))).type == "ok" for client in range(2)]):
+            raise ValueError(
+                "`acquire` of a lock that another client holds must return False, but it succeeded (None counts as success)"
+            )
+
+
 @workload(
+    _Lock,
     checkers=("lock", "availability", "logs"),
     values={"acquire": None, "release": Any, "read": None},
     final_f="read",

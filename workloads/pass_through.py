@@ -14,8 +14,9 @@ import msgspec
 from sunder.history.generator import Ask, Context, Generator, Step, fn, stagger
 from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.connection import METHODS, Definite, Indefinite, Operations
+from sunder.workloads.connection import METHODS, Content, Definite, Indefinite, Operations
 from sunder.workloads.invoker import Invoker
+from sunder.workloads.markers import Marking
 from sunder.workloads.workload import Options, Workload
 
 Keys = Callable[[Options], list[str]]
@@ -105,6 +106,10 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     empty_at_first: bool = False
     generation_operations_max: int = 0
     values_grow: bool = False
+    priority: int = 0
+    content: Content = Content()
+    markings: tuple[Marking, ...] = ()
+    may_ignore_key: bool = False
     invoker_type: Callable[[Any, Any, Options], Invoker]
     """The class of the invokers."""
 
@@ -151,6 +156,10 @@ class Fields(TypedDict, total=False):
     needs: tuple[str, ...]
     empty_at_first: bool
     values_grow: bool
+    priority: int
+    content: Content
+    markings: tuple[Marking, ...]
+    may_ignore_key: bool
     final_value: Callable[[str, Options], Any]
     reads: frozenset[str]
     generation_operations_max: int

@@ -1,13 +1,26 @@
 """Clients read, write and delete many keys. A write uses the context of the last answer that its client received."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from sunder.history.generator import Ask, Context
+from sunder.workloads.markers import IN_REGISTER
 from sunder.workloads.pass_through import workload
+from sunder.workloads.registers import declare_register, try_new_key
 from sunder.workloads.requests import StoreWorkload
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Declaration, Options, Perform
+
+
+class _Register(StoreWorkload, frozen=True, kw_only=True):
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        return declare_register(self.name, database)
+
+    async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
+        await try_new_key(perform, guarantees, compares=False)
 
 
 @workload(
-    StoreWorkload,
+    _Register,
     checkers=(
         "lost_writes",
         "siblings",
@@ -27,6 +40,8 @@ from sunder.workloads.workload import Options
     empty_at_first=True,
     final_f="get",
     generation_operations_max=20_000,
+    priority=1,
+    markings=(IN_REGISTER,),
 )
 def register(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys; clients get, put and delete with the context from the last response they received. Finds lost

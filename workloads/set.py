@@ -1,12 +1,17 @@
 """Clients read a growing set, add an element, and write the set back. Finds elements that are lost with last-write-wins."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
+from sunder.workloads.markers import Marking
 from sunder.workloads.pass_through import workload
+from sunder.workloads.registers import try_new_key
 from sunder.workloads.requests import Read, StoreInvoker, StoreWorkload
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Declaration, Options, Perform
 
 KEY = "set"
 
@@ -28,8 +33,24 @@ class _Invoker(StoreInvoker):
         return done
 
 
+class _Set(StoreWorkload, frozen=True, kw_only=True):
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        # The whole set is one value in a register, and registers are linearizable by default.
+        is_default = database.levels.keys().isdisjoint({self.name, "register"})
+        return super().declare(database) | ({"linearizability": True} if is_default else {})
+
+    async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
+        await try_new_key(perform, guarantees, compares=True)
+        if (first := await perform(0, _replace_marker("first", 1))).type != "ok":
+            raise ValueError(f"`cas` with `old` = None must store the first value of a key: {first.error}")
+
+
+def _replace_marker(key: str, turn: int) -> Ask:
+    return Ask("cas", key, [f"[{turn - 1}]" if turn > 1 else None, f"[{turn}]"])
+
+
 @workload(
-    StoreWorkload,
+    _Set,
     checkers=(
         "set_full",
         "lost_writes",
@@ -46,6 +67,7 @@ class _Invoker(StoreInvoker):
     generation_operations_max=1_000,
     named=lambda options: [KEY],
     invoker_type=_Invoker,
+    markings=(Marking("set", _replace_marker, lambda key: Ask("get", key)),),
 )
 def set(ctx: Context, i: int, options: Options) -> Ask:
     """One key; clients read a set, add an element and write it back. Finds elements that are lost with last-write-wins.

@@ -5,6 +5,8 @@ from typing import Any
 import msgspec
 
 from sunder.history.generator import PENDING, Ask, Context, Step
+from sunder.workloads.connection import Content, Value
+from sunder.workloads.markers import mark_in_transactions
 from sunder.workloads.pass_through import PassThrough
 
 STEPS_MAX = 4
@@ -44,6 +46,8 @@ def _workload(name: str, write: str, description: str) -> PassThrough:
         checkers=("transactions", "availability", "logs"),
         values={"txn": list[tuple[str, str, Any]]},
         final_f="txn",
+        content=Content(list[Value] | None, "a list or None") if write == "append" else Content(),
+        markings=(mark_in_transactions(name, write),),
         empty_at_first=True,
         generation_operations_max=10_000,
         final_value=lambda key, options: [("r", key, None)],

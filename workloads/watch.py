@@ -1,12 +1,16 @@
 """Clients write keys and watch their changes, as with etcd's watches, change streams or change data capture."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Definite, Indefinite, Position, Watches
+from sunder.workloads.markers import IN_REGISTER, Marking, mark_with
 from sunder.workloads.pass_through import PassThrough, PassThroughInvoker, workload
+from sunder.workloads.register import register
 from sunder.workloads.workload import Options
 
 DELETE_EVERY = 4
@@ -45,7 +49,14 @@ class _Invoker(PassThroughInvoker):
         return op.complete_as("ok", [(position, op.key, value) for position, value in found.changes], **meta)
 
 
+class _Watch(PassThrough, frozen=True, kw_only=True):
+    def list_markings(self, client: type) -> Sequence[Marking]:
+        # After a compaction, a watch no longer shows the marker.
+        return [IN_REGISTER if register.accepts(client) else mark_with(self.name, "put", "watch", 0)]
+
+
 @workload(
+    _Watch,
     checkers=("watch", "availability", "logs"),
     values={"put": int, "delete": None, "watch": int},
     needs=("write", "watch"),
@@ -54,6 +65,7 @@ class _Invoker(PassThroughInvoker):
     final_value=lambda key, options: 0,
     reads=frozenset({"watch"}),
     invoker_type=_Invoker,
+    may_ignore_key=True,
 )
 def watch(ctx: Context, i: int, options: Options) -> Ask:
     """Writes of keys, and watches of their changes. Finds lost, repeated and reordered changes.

@@ -1,13 +1,16 @@
 """The interface of a workload: its operations, its invoker, its checkers, and its life cycle."""
 
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.history.generator import Generator
-from sunder.history.op import Process
+from sunder.checkers.registry import CHECKERS, list_level_names, read_level
+from sunder.history.generator import Ask, Generator
+from sunder.history.op import Op, Process
+from sunder.workloads.connection import Content
 from sunder.workloads.invoker import Invoker
+from sunder.workloads.markers import Marking
 from sunder.workloads.marks import is_operation
 
 
@@ -26,6 +29,23 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Whether they can also delete keys. Their streams then deliver the deletes."""
     of_client: Any = None
     """What `Workload.read_client` has returned."""
+
+
+class Declaration(NamedTuple):
+    """What a database says about itself, as far as this decides what its answers must be."""
+
+    client: type
+    nodes: int
+    levels: Mapping[str, Any]
+    """The entries of `Database.guarantees` and `Client.guarantees`, by workload."""
+    keeps_siblings: bool
+    replicas_agree: bool
+    compares_replicas: bool
+    """Whether sunder can read this workload's keys through every node, and so judge their convergence."""
+
+
+Perform = Callable[[int, Ask], Awaitable[Op]]
+"""Sends an operation straight to the client with this number, and returns its completion."""
 
 
 class Workload:
@@ -60,6 +80,16 @@ class Workload:
     """Whether each operation on a key costs more than the one before, so that keys must retire even in a run of a minute."""
     calls_per_operation: int = 1
     """About how many requests one operation makes."""
+    priority: int = 0
+    """If a client can run several workloads, the one with the highest priority is its default."""
+    content: Content = Content()
+    """What a read of a key returns. sunder checks the client's answers against it."""
+    has_model: bool = False
+    """Whether a user's model defines its operations. They are then methods of the client, and any of them may change data."""
+    markings: tuple[Marking, ...] = ()
+    """The ways to change and read a new key. They prove that the cluster has formed, and that a restore took effect."""
+    may_ignore_key: bool = False
+    """Whether clients may ignore the key in a run with one key. A marker would then change the workload's data."""
 
     @property
     def operations(self) -> tuple[str, ...]:
@@ -106,11 +136,23 @@ class Workload:
         """Returns the reasons why it cannot run in this test, each with what to do."""
         return ()
 
-    def declare(self, database: Any, level: Any) -> dict[str, Any] | None:
-        """Returns the guarantee for each of its checkers. `level` is its entry in `Database.guarantees`, or None.
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        """Returns the guarantee for each of its checkers. Raises ValueError if the database's level is not valid.
 
-        Raises ValueError if the level is not valid. Returns None if the level is simply the guarantee of its first checker.
+        By default, the level is the guarantee of its first checker.
         """
+        checker, level = self.checkers[0], database.levels.get(self.name)
+        if level is None and CHECKERS[checker].usual_level is None:
+            advice = f'add `guarantees = {{"{self.name}": LEVEL}}` to a class derived from sunder.Database'
+            raise ValueError(f"{advice}, with one of {list_level_names(checker)}")
+        return {checker: read_level(checker, level)}
+
+    def list_markings(self, client: type) -> Sequence[Marking]:
+        """Returns those `markings` that suit this class of clients, the most likely one first."""
+        return self.markings
+
+    async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
+        """Looks in `sunder try` for mistakes that its first operations would not explain. Raises ValueError with advice."""
 
     async def try_out(self, cluster: Any, node: str) -> str | None:
         """Takes its step of `sunder try`, and says what worked. Raises ValueError, whose message says what did not.

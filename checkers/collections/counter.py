@@ -119,6 +119,9 @@ class Counter(Checker):
     claim = "every acknowledged increment is counted"
     guarantee = bool | CounterGuarantee
     levels = CONSISTENCY_LEVELS
+    usual_level = "ordered-sequential"  # reads may be stale, but one order must explain all results
+    # Before an eventual counter has converged, any read may miss acknowledged additions.
+    other_levels = {"eventual": {"consistency": "eventual", "reads": "final"}}
     judges_windows = True
     key_holds = "counter"
     first_anomaly = "by-write"

@@ -62,6 +62,7 @@ class Queue(Checker):
     claim = "every message is delivered exactly once"
     guarantee = bool | QueueGuarantee
     levels = ("linearizable",)
+    other_levels = {"fifo": {"order": "fifo"}}
     only_if_guaranteed = True
     first_anomaly = "by-write"
     rank = ("phantom", "failed-but-delivered", "lost", "duplicate", "reordered", "false-empty")

@@ -30,6 +30,7 @@ class Bank(Checker):
     claim = "transfers never change the total of all accounts"
     guarantee = bool | BankGuarantee
     levels = CONSISTENCY_LEVELS
+    usual_level = "ordered-sequential"  # reads may be stale, but one order must explain all results
     also_reads = ("transactions",)
     only_if_guaranteed = True
     first_anomaly = "by-prefix"

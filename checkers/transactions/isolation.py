@@ -25,6 +25,8 @@ class Transactions(Checker):
     name = "transactions"
     claim = "concurrent transactions do not disturb each other"
     guarantee = bool | Literal[*LEVELS] | Isolation
+    usual_level = None
+    other_levels = {name: name for name in LEVELS}
     only_if_guaranteed = True
     judges_windows = True
     spans_keys = True

@@ -1,8 +1,8 @@
-"""Defines the exceptions for mistakes of users, finds the name that a user probably meant, and reads durations."""
+"""Defines the exceptions for mistakes of users, and finds the name that a user probably meant."""
 
-import math
-import re
 from collections.abc import Iterable
+
+from sunder.history.durations import duration_seconds
 
 CUTOFF = 0.6
 """The minimum similarity between a misspelt name and the name that a message suggests (difflib's ratio)."""
@@ -53,30 +53,6 @@ def refuse_unknown(kind: str, word: object, known: Iterable[str]) -> UsageError:
         hint = f"choose one of {every}" if names else "none exists"
     own = " (if it is your own: --plugin FILE)" if kind in PLUGGABLE else ""
     return UsageError(f"unknown {kind} {str(word)!r}: {hint}{own}")
-
-
-def duration_seconds(text: str | float) -> float:
-    """Converts a duration, such as `500ms` or `1h30m`, to seconds. Raises ValueError if it cannot be read.
-
-    >>> [duration_seconds(t) for t in ("500ms", "60s", "1h30m", "2.5", 3)]
-    [0.5, 60.0, 5400.0, 2.5, 3.0]
-    """
-    # Check the length first, because the regular expression is slow for long text.
-    if isinstance(text, str) and len(text) < 100:
-        sign, digits = (-1, text.strip()[1:]) if text.strip()[:1] == "-" else (1, text.strip())
-        parts = re.findall(r"(\d+(?:\.\d+)?(?:e-?\d+)?)(ms|s|m|h|d)", digits)
-        if parts and "".join(a + u for a, u in parts) == digits:
-            return sign * sum(float(amount) * _UNIT_SECONDS[unit] for amount, unit in parts)
-    try:
-        seconds = float(text)
-    except (TypeError, ValueError):
-        seconds = math.nan
-    if isinstance(text, bool) or not math.isfinite(seconds):
-        raise ValueError("write a duration such as 500ms, 60s, 2m or 1h30m")
-    return seconds
-
-
-_UNIT_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 def positive_seconds(name: str, text: str | float) -> float:

@@ -12,7 +12,8 @@ from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError, duration_seconds, refuse_unknown
+from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.history.durations import duration_seconds
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 

@@ -9,8 +9,18 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client
 from sunder.harness.core.properties import MARK
 from sunder.history.generator import Ask, Context
+from sunder.workloads.markers import mark_with
 from sunder.workloads.pass_through import PassThrough, each
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Declaration, Options
+
+
+class Modelled(PassThrough, frozen=True, kw_only=True):
+    """The workload of the model with the same name."""
+
+    has_model = True
+
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        return {"linearizability": {"model": self.name}}
 
 
 def workload(name: str, client: type[Client]) -> PassThrough:
@@ -38,13 +48,17 @@ def workload(name: str, client: type[Client]) -> PassThrough:
         f = list(values)[ctx.draw("f", i) % len(values)]
         return Ask(f, f"k{ctx.draw('key', i) % options.keys}", None if values[f] is None else i + 1)
 
-    return PassThrough(
+    final_f = next(f for f, kind in values.items() if kind is None)
+    return Modelled(
         name=name,
         description=f"The operations of {client.__name__} in random order. Finds results that the model {name} does not allow.",
         checkers=("linearizability", "availability", "logs"),
         values=values,
         needs=tuple(values),
         empty_at_first=True,
-        final_f=next(f for f, kind in values.items() if kind is None),
+        final_f=final_f,
+        priority=2,
+        markings=tuple(mark_with(name, f, final_f) for f, kind in values.items() if kind is not None),
+        may_ignore_key=True,
         asks=each(ask),
     )

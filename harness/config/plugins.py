@@ -160,7 +160,7 @@ def register(thing: Any, source: str = "", *, replaces: bool = False) -> str:
         known = registry.get(entry.name)
     except UsageError:  # one of sunder's own databases has this name, but its driver is not installed
         known = Database
-    is_variant = noun == "workload" and kind is not Several and entry.name not in MODELS and known != entry
+    is_variant = noun == "workload" and kind is not Several and not entry.has_model and known != entry
     is_taken = known is not None and (
         _origin(known) != _origin(entry) or (is_variant and kind.__module__.startswith("sunder."))
     )

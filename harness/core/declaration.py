@@ -7,7 +7,7 @@ from copy import copy
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from sunder.checkers.models import MODELS
+from sunder.checkers.registry import find_checker
 from sunder.harness.common.options import Option
 from sunder.harness.core.client import Client, has_leader
 from sunder.harness.core.maintenance import Operation, find_operations
@@ -72,8 +72,7 @@ def list_workloads(database: Declared) -> tuple[str, ...]:
     if client.workloads:
         return client.workloads
     found = [name for name, workload in WORKLOADS.items() if workload.accepts(client)]
-    # The first workload is the default: the user's own model, or `register`.
-    found.sort(key=lambda name: (name not in MODELS, lacks_guarantee(database, name), name != "register"))
+    found.sort(key=lambda name: (lacks_guarantee(database, name), -WORKLOADS[name].priority))
     return tuple(found)
 
 
@@ -90,7 +89,10 @@ def list_levels(database: Declared) -> Mapping[str, Any]:
 
 def lacks_guarantee(database: Declared, workload: str) -> bool:
     """Whether the class must name an isolation level before this workload can be judged."""
-    return workload not in list_levels(database) and "transactions" in WORKLOADS[workload].checkers
+    return (
+        workload not in list_levels(database)
+        and find_checker(WORKLOADS[workload].checkers[0]).usual_level is None
+    )
 
 
 def knows_leader(database: Declared) -> bool:

@@ -2,9 +2,10 @@
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import cache, partial
 from itertools import islice
-from typing import Any, cast
 
 from sunder.checkers.health.formation import Formed
 from sunder.checkers.running import check_all
@@ -12,6 +13,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.cluster.direct import open_direct_client
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.parts import Timing
@@ -22,15 +24,10 @@ from sunder.history.op import UNCHANGED, Header
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
 from sunder.workloads import WORKLOADS
-from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.workload import Options, Workload
 
 OPERATIONS = 40
 """The number of operations of each workload."""
-
-
-class Wrong(Exception):
-    """A workload does not work. The message says why."""
 
 
 async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
@@ -58,17 +55,13 @@ async def try_database(cluster: Cluster, tell: Tell) -> list[str]:
                 _ok(tell, f"{name}: {worked}", began)
                 working.append(name)
                 continue
-            connection = cluster.open_connection(name, node, "0")
             await perform(
-                connection,
+                lambda number, name=name: cluster.open_connection(name, node, str(number)),
                 workload,
                 cluster.test.workload_options,
                 Checks.of(system).guarantees_by_checker(workload),
             )
-            if name == "lock":
-                other = cluster.open_connection(name, node, "1")
-                await check_held_lock(connection, other)
-        except (Wrong, UsageError, ValueError) as problem:
+        except (UsageError, ValueError) as problem:
             tell(False, f"{name}: {problem}")
             wrong = True
         else:
@@ -119,69 +112,39 @@ def _ok(tell: Tell, what: str, began: float) -> None:
 
 
 async def perform(
-    connection: DriverConnection, workload: Workload, options: Options, guarantees: dict[str, object]
+    connect: Callable[[int], DriverConnection],
+    workload: Workload,
+    options: Options,
+    guarantees: dict[str, object],
 ) -> None:
-    """Performs the first operations of a workload one after another. Raises Wrong if they fail or break a guarantee."""
-    kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
+    """Performs the first operations of a workload one after another. `connect` gets the number of a client.
+
+    Raises ValueError if they fail or break a guarantee.
+    """
+    kept, errors = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees)), list[str]()
     worker = Worker(
-        lambda _process, _node: workload.invoker(connection, 0, options),
+        lambda _process, _node: workload.invoker(connect(0), 0, options),
         Recorder(kept, time.monotonic_ns),
-        [],
+        errors,
     )
-    client = OwnClient(worker, [connection.node], lambda: 0)
+    with ExitStack() as stack:
+
+        @cache
+        def open_client(number: int) -> OwnClient:
+            return stack.enter_context(closing(open_direct_client(partial(connect, number), "", errors)))
+
+        await workload.try_client(lambda number, ask: open_client(number).perform(ask), guarantees)
     tried, succeeded = set[str](), set[str]()
-    try:
-        if workload.name in ("register", "set", "cas-register"):
-            guaranteed = guarantees.get("linearizability")
-            await _check_new_key(connection, guaranteed, compares=workload.name != "register")
+    with closing(OwnClient(worker, [""], lambda: 0)) as client:
         for ask in islice(sequence(workload.generator(options), draws(1)), OPERATIONS):
             done = await client.perform(ask)
             tried.add(done.f)
             if done.type == "ok":
                 succeeded.add(done.f)
             elif UNCHANGED not in (done.error or ""):
-                raise Wrong(f"{ask.f} of {ask.key} failed: {done.error}")
-    finally:
-        connection.close()
+                raise ValueError(f"{ask.f} of {ask.key} failed: {done.error}")
     if never := tried - succeeded:
-        first = (
-            ": `cas` with `old` = None must store the first value of a key" if workload.name == "set" else ""
-        )
-        raise Wrong(f"{', '.join(never)} never succeeded{first}")
+        raise ValueError(f"{', '.join(never)} never succeeded")
     for verdict in check_all(journal.read_journal(kept.bytes()), workload.checkers):
         if verdict.fails:
-            raise Wrong(f"{verdict.reason}")
-
-
-async def _check_new_key(connection: DriverConnection, guaranteed: object, *, compares: bool) -> None:
-    """Raises Wrong if the client misreports a key that was never written."""
-    initial = cast("dict[str, Any]", guaranteed).get("initial") if isinstance(guaranteed, dict) else None
-    try:
-        found = await connection.perform("get", "new", None)
-    except (Definite, Indefinite) as problem:
-        raise Wrong(
-            f"`read` of a key that was never written failed, but should return {initial}: {problem}"
-        ) from None
-    if found != [each for each in (initial,) if each is not None]:
-        raise Wrong(
-            f"`read` of a key that was never written returned {found[0] if found else None!r}, but should return {initial}. If all "
-            "keys begin with a value, add it to `guarantees`, such as {'register': {'initial': 0}}."
-        )
-    if compares:
-        with suppress(Definite, Indefinite):
-            await connection.perform("cas", "new", (1, 2))
-            raise Wrong("`cas` of a key that did not hold `old` succeeded, but should return False")
-
-
-async def check_held_lock(holder: DriverConnection, other: DriverConnection) -> None:
-    """Raises Wrong if a client reports that it acquired a lock that another client holds."""
-    try:
-        with suppress(Definite, Indefinite):
-            await holder.perform("acquire", "held", None)
-            await other.perform("acquire", "held", None)
-            raise Wrong(
-                "`acquire` of a lock that another client holds must return False, but it succeeded (None counts as success)"
-            )
-    finally:
-        holder.close()
-        other.close()
+            raise ValueError(verdict.reason)

@@ -8,13 +8,12 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from sunder.checkers.models import MODELS
 from sunder.checkers.registry import also_read
 from sunder.harness.common.options import Help, options_of, struct_of
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
-from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.guarantees import Checks, describe_to
 from sunder.harness.core.parts import Choices, Diagnostics, Replication, Timing, Tolerance
 from sunder.harness.core.transport import build_request, send_request, split_response
 from sunder.harness.worlds.simulator.runtime import SimNode
@@ -74,7 +73,7 @@ class TxdbClient(Client):
         *(
             name
             for name, workload in WORKLOADS.items()
-            if isinstance(workload, PassThrough) and name not in MODELS
+            if isinstance(workload, PassThrough) and not workload.has_model
         ),
         "set",
     )
@@ -155,7 +154,9 @@ class TxdbChecks(Checks):
         }
         judging = workload.checkers
         if "api" in guarantees and "api" in judging:
-            guarantees |= workload.declare(self.database, "linearizable") or {}
+            guarantees |= workload.declare(
+                describe_to(workload, self.database)._replace(levels={"api": "linearizable"})
+            )
         return {name: each for name, each in guarantees.items() if name in (*judging, *also_read(judging))}
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict
-from sunder.harness.common.errors import duration_seconds
+from sunder.history.durations import duration_seconds
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import SETTLE, SHARED_PROCESS
 

@@ -10,9 +10,9 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.workloads.connection import Position, Siblings, Value
+from sunder.workloads.workload import Workload
 
 RETURNS: dict[str, tuple[Any, str]] = {
-    "read": (Value | None, "a whole number, text or None"),
     "cas": (bool | None, "True, or False if the key had a different value"),
     "txn": (list[tuple[str, str, Any]], "the same steps, with the values that were read"),
     "balances": (dict[str, int | None], "a dict with the balance of each account"),
@@ -29,13 +29,10 @@ RETURNS: dict[str, tuple[Any, str]] = {
     ),
     "poll": (list[tuple[str, int, Value]], "a list of [partition, offset, record]"),
 }
-"""The type that each method must return, and a description of the type for error messages."""
+"""The type that each method must return, and a description for error messages. The workload says it for `read`."""
 
 USUAL = (Any, "numbers, text, lists or dicts")
 """The type that methods must return if RETURNS does not list them, and a description of the type."""
-
-SUM = (int, "the sum of all additions, a whole number")
-"""What `read` must return for the workload `counter`."""
 
 READS = frozenset({"read", "balances", "poll", "watch", "stream", "digest"})
 """Methods that only read. All other methods can return False to say that the database changed nothing."""
@@ -43,6 +40,8 @@ READS = frozenset({"read", "balances", "poll", "watch", "stream", "digest"})
 CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release", "insert"})
 """Methods whose return value does not matter, unless it is False."""
 
+
+ANY_WORKLOAD = Workload()
 
 _VALUES = tuple[Value, ...]
 
@@ -55,7 +54,9 @@ class WrongAnswer(UsageError):
         self.shown = shown
 
 
-def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: str = "") -> Any:
+def check_answer(
+    method: str, arguments: Sequence[Any], answer: Any, workload: Workload = ANY_WORKLOAD
+) -> Any:
     """Returns a method's answer as the history records it: plain data, or False if nothing was changed.
 
     Raises WrongAnswer if the method returned something of another type.
@@ -69,24 +70,23 @@ def check_answer(method: str, arguments: Sequence[Any], answer: Any, workload: s
                 method, arguments, answer, "siblings with a list of whole numbers or texts"
             ) from None
     if method in CHANGES:
-        return answer if isinstance(answer, Position) and workload == "watch" else answer is not False
+        return answer if isinstance(answer, Position) and "watch" in workload.methods else answer is not False
     if answer is False and method not in READS:
         return False
     try:
         answer = plain(answer)
     except RecursionError:
         answer = DEEP
-    if answer is None and (method, workload) == ("read", "counter"):
-        return 0  # a counter has no value before the first `add`
+    content = workload.content
     if method == "read" and (answer is None or answer.__class__ is int):
-        return answer  # the most frequent case needs none of the slow checks below
-    wanted, description = SUM if (method, workload) == ("read", "counter") else RETURNS.get(method, USUAL)
+        return content.empty if answer is None else answer  # the most frequent case needs no slow check
+    wanted, description = content[:2] if method == "read" else RETURNS.get(method, USUAL)
     try:
         data = _without_progress(answer) if method == "stream" else answer
         msgspec.convert(data, wanted)
         msgspec.json.encode(data)
         if method == "txn":
-            _check_steps(arguments[0], answer, (list[Value] if workload == "append" else Value) | None)
+            _check_steps(arguments[0], answer, content.type)
     except (msgspec.ValidationError, TypeError):
         raise _wrong_type(method, arguments, answer, description) from None
     return answer
@@ -99,13 +99,13 @@ def _without_progress(answer: Any) -> Any:
     return [each for each in cast("list[Any]", answer) if not isinstance(each, Position)]
 
 
-def has_text_for_number(method: str, answer: Any, workload: str) -> bool:
+def has_text_for_number(method: str, answer: Any, workload: Workload) -> bool:
     """Whether the value of a counter or a balance is text that is no number. Only the database can have made it up."""
     found: Any = plain(answer) if isinstance(answer, str | bytes | dict) else None
     if method == "balances" and isinstance(found, dict):
         values = [*cast("dict[Any, Any]", found).values()]
     else:
-        values = [found] if (method, workload) == ("read", "counter") else []
+        values = [found] if method == "read" and workload.content.type is int else []
     return any(isinstance(each, str) and not _NUMBER.fullmatch(each) for each in values)
 
 

@@ -15,11 +15,10 @@ from sunder.checkers.health.restore import Marked
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.cluster.markers import FAILURES, Marker, methods, writers
+from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.fault import Fault
 from sunder.harness.core.parts import Backups, Timing
 from sunder.history.op import BACKUP
-from sunder.workloads.connection import Definite
 
 MARK_S = 4.0
 """How long a backup or a restore waits for its marker. Another fault may keep all writes from succeeding."""
@@ -58,7 +57,7 @@ class Backup(Fault):
             cluster.backup.changing.cancel()
         taken = cluster.backup = Taken(content, marker, empty, saved)
         if marker is not None:
-            taken.changing = asyncio.create_task(_change(taken, marker))
+            taken.changing = asyncio.create_task(_change(cluster, taken, marker))
         size = f" of {len(content):,} bytes" if isinstance(content, bytes) else ""
         return f"a backup{size}"
 
@@ -80,30 +79,34 @@ async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
     """Writes a new marker. Returns it with its answers before and after this write, or None if no write succeeds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(MARK_S):
-            for method in methods(cluster):
+            for marking in list_markings(cluster):
                 for node in writers(cluster):
-                    with suppress(*FAILURES), closing(Marker.new(cluster, method)) as marker:
+                    with closing(Marker(cluster, marking)) as marker:
                         empty = await marker.read(node)
-                        await marker.write(node)
+                        if empty.type != "ok" or (await marker.write(node)).type != "ok":
+                            continue
                         for _ in range(5):  # reads may be stale
                             # Read twice, because a read of a user's model may take the value away.
-                            if empty != (saved := await marker.read(node)) == await marker.read(node):
-                                return marker, empty, saved
+                            saved, again = await marker.read(node), await marker.read(node)
+                            if saved.type == again.type == "ok" and empty.value != saved.value == again.value:
+                                return marker, empty.value, saved.value
                             await asyncio.sleep(POLL_S)
     return None, None, None
 
 
-async def _change(taken: Taken, marker: Marker) -> None:
+async def _change(cluster: Cluster, taken: Taken, marker: Marker) -> None:
     """Writes the marker again, until a node shows the change."""
     while True:
-        for node in writers(marker.cluster):
-            with suppress(*FAILURES), closing(marker):
-                with suppress(Definite):  # an earlier attempt may have made the same change
-                    await marker.write(node, 2)
+        for node in writers(cluster):
+            with closing(marker):
+                # After a refusal, read anyway. An earlier attempt may have made the same change.
+                if (await marker.write(node, 2)).type == "info":
+                    continue
                 await asyncio.sleep(POLL_S)
-                if (found := await marker.read(node)) not in (taken.saved, taken.empty):
-                    taken.changed = found
-                    return
+                found = await marker.read(node)
+            if found.type == "ok" and found.value not in (taken.saved, taken.empty):
+                taken.changed = found.value
+                return
         await asyncio.sleep(POLL_S)
 
 
@@ -113,13 +116,9 @@ async def restored_markers(cluster: Cluster, nodes: list[str]) -> list[Marked]:
     end = clock.time() + Timing.of(cluster.database).formation_seconds
 
     async def state(taken: Taken, node: str) -> str:
-        if taken.marker is None:
+        if taken.marker is None or (found := await taken.marker.read(node)).type != "ok":
             return ""
-        try:
-            found = await taken.marker.read(node)
-        except FAILURES:
-            return ""
-        return "saved" if found == taken.saved else "empty" if found == taken.empty else "changed"
+        return "saved" if found.value == taken.saved else "empty" if found.value == taken.empty else "changed"
 
     async def await_marker(taken: Taken) -> Marked:
         while True:

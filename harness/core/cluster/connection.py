@@ -16,7 +16,6 @@ from queue import SimpleQueue
 from typing import Any, cast
 
 from sunder.checkers.health.digests import Digest
-from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.cluster import sockets
@@ -80,14 +79,14 @@ class DriverConnection:
         `watcher` has the streams that serve this client's watches, if it has any.
         """
         self.hold_ns = 0
-        self._workload = workload
+        self._workload = find_workload(workload)
         self._contexts = takes(kind, "write", "context")
-        self._compares = workload == "set" and not self._contexts
+        self._compares = "cas" in self._workload.methods and not self._contexts
         self._connect = connect
         self._transport: Transport | None = None
         self._drained = {} if drained is None else drained
         self._understood = set[str]() if understood is None else understood
-        self._suffix = suffix if find_workload(workload).empty_at_first else ""
+        self._suffix = suffix if self._workload.empty_at_first else ""
         self._number = next(NUMBERS) if number is None else number
         self._watcher = watcher
         self._reached: dict[str, int] = {}
@@ -159,7 +158,7 @@ class DriverConnection:
 
     async def perform(self, f: str, key: Any, value: Any) -> Any:
         arguments = [key, *(each for each in (value,) if each is not None)]
-        if self._workload in MODELS:  # the user's model defines these operations and their results
+        if self._workload.has_model:  # the user's model defines these operations and their results
             sent = with_suffix("", arguments, self._suffix)
             return check_modelled_answer(f, sent, await self._ask(f, *sent))
         if hasattr(self._kind, "perform"):
@@ -276,7 +275,7 @@ class DriverConnection:
                 raise
             if has_text_for_number(method, returned, self._workload):
                 raise Indefinite(f"{GARBLED}{problem.shown}") from None
-            if method != "read" or self._workload == "counter":
+            if method != "read" or self._workload.content.type is int:
                 raise Indefinite(str(problem).partition(": change")[0]) from None
             return problem.shown  # no client has written this text, so the checkers will report it
         if isinstance(answer, Siblings) and not self._contexts:

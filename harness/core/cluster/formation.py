@@ -11,17 +11,18 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from sunder.checkers.health.formation import Formed
-from sunder.checkers.models import MODELS
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core import declaration
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.markers import FAILURES, Marker, Method, methods, writers
+from sunder.harness.core.cluster.direct import MISTAKES, is_hopeless
+from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.properties import Violated, properties_of
-from sunder.history.op import NO_CONNECTION
+from sunder.history.op import NO_CONNECTION, Op
 from sunder.workloads.connection import Definite, Indefinite
+from sunder.workloads.markers import Marking
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
@@ -34,9 +35,6 @@ UNFORMED_SECONDS = 5.0
 
 SET_UP_SECONDS = 30.0
 """How long to repeat `set_up` while it fails."""
-
-MISTAKES = (ImportError, NameError, AttributeError, TypeError)
-"""Exceptions that show a mistake in the code of `set_up`. Repeating the call would not help."""
 
 FIRST_READ_S = 30.0
 """The maximum time to wait until a node answers a read. If no node answers in time, the test starts anyway, because the
@@ -54,8 +52,9 @@ UNREACHED = re.compile(rf"{NO_CONNECTION}|\w*(Connect|Timeout)")
 
 OUTCOMES = ("saw", "missed", "standby")
 
-HOPELESS = (*MISTAKES, UsageError)
-"""Exceptions after which a client will not write a marker at the next attempt either."""
+
+class _Unmarked(Exception):
+    """The client cannot write a marker in this way. The message says why."""
 
 
 @dataclass
@@ -137,7 +136,7 @@ class Formation:
     async def _first_read(self) -> None:
         """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader."""
         client = self.cluster.client
-        if not hasattr(client, "read") or self.cluster.test.workload.name in MODELS:
+        if not hasattr(client, "read") or self.cluster.test.workload.has_model:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(FIRST_READ_S):
@@ -170,12 +169,12 @@ class Formation:
             False,
             "the client has no operations on keys of sunder's choice",
         )
-        for method in methods(self.cluster):
+        for marking in list_markings(self.cluster):
             try:
-                writer, markers, empty = await self._write_markers(method)
+                writer, markers, empty = await self._write_markers(marking)
                 began = clock.time()
                 await self._await_own(writer, markers[writer], empty)
-            except FAILURES as problem:
+            except _Unmarked as problem:
                 # A client that cannot use a new key fails in another way than a cluster that does not answer.
                 failed, why = bool(UNREACHED.match(str(problem))), str(problem)
                 continue
@@ -185,7 +184,7 @@ class Formation:
             saw, missed, standbys = (tuple(n for n in markers if seen[n] == each) for each in OUTCOMES)
             silent = {node: error for node, error in seen.items() if error not in OUTCOMES}
             seconds = round(clock.time() - began, 1)
-            refusals = await concurrently(self._refusal(method, node) for node in saw if node != writer)
+            refusals = await concurrently(self._refusal(marking, node) for node in saw if node != writer)
             read_only = {node: error for node, error in refusals if error}
             return Formed(
                 writer,
@@ -215,51 +214,46 @@ class Formation:
             await asyncio.sleep(5 * POLL_S)
         return formed
 
-    async def _refusal(self, method: Method, node: str) -> tuple[str, str]:
+    async def _refusal(self, marking: Marking, node: str) -> tuple[str, str]:
         """Returns the node, and why it does not accept a write. The reason is empty if it does."""
-        try:
-            with closing(Marker.new(self.cluster, method)) as marker:
-                await marker.write(node)
-        except FAILURES as problem:
-            return node, str(problem)
-        return node, ""
+        with closing(Marker(self.cluster, marking)) as marker:
+            return node, (await marker.write(node)).error or ""
 
     def _find_unreached_nodes(self) -> tuple[str, ...]:
         return () if self.cluster.test.world.has_service else sockets.find_unreached_nodes(self.cluster.nodes)
 
-    async def _write_markers(self, method: Method) -> tuple[str, dict[str, Marker], Any]:
+    async def _write_markers(self, marking: Marking) -> tuple[str, dict[str, Marker], Any]:
         """Returns a node that accepts writes, the marker of each node, and what a read of a new key returns.
 
-        Raises one of FAILURES if no node accepts the writes in time.
+        Raises _Unmarked if no node accepts the writes in time.
         """
         clock = asyncio.get_running_loop()
         end = clock.time() + Timing.of(self.database).formation_seconds
         while True:
-            problems: list[Definite | Indefinite] = []
+            failures: list[Op] = []
             for writer in writers(self.cluster):
                 # Take new keys for each attempt, because a write without an answer may still take effect.
-                markers = {node.name: Marker.new(self.cluster, method) for node in self.cluster.nodes}
-                try:
-                    with closing(markers[writer]) as own:
-                        empty = await own.read(writer)
-                    for marker in markers.values():
-                        with closing(marker):
-                            await marker.write(writer)
-                    return writer, markers, empty
-                except FAILURES as problem:
-                    problems.append(problem)
-            if clock.time() > end or all(isinstance(each.__cause__, HOPELESS) for each in problems):
-                raise problems[0]
+                markers = {node.name: Marker(self.cluster, marking) for node in self.cluster.nodes}
+                with closing(markers[writer]) as own:
+                    done = empty = await own.read(writer)
+                for marker in markers.values():
+                    with closing(marker):
+                        done = await marker.write(writer) if done.type == "ok" else done
+                if done.type == "ok":
+                    return writer, markers, empty.value
+                failures.append(done)
+            if clock.time() > end or all(map(is_hopeless, failures)):
+                raise _Unmarked(failures[0].error)
             await asyncio.sleep(POLL_S)
 
     async def _await_own(self, writer: str, marker: Marker, empty: Any) -> None:
-        """Raises Definite if the node that took a marker does not return it, as after an UPDATE of a missing row."""
+        """Raises _Unmarked if the node that took a marker does not return it, as after an UPDATE of a missing row."""
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_S):
                 while await self._await(writer, marker, empty) != "saw":
                     await asyncio.sleep(POLL_S)
                 return
-        raise Definite(f"{writer} accepted a write of a new key, but did not return it")
+        raise _Unmarked(f"{writer} accepted a write of a new key, but did not return it")
 
     async def _await(self, node: str, marker: Marker, empty: Any) -> str:
         """Reads a marker until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
@@ -267,13 +261,13 @@ class Formation:
         began, outcome = clock.time(), ""
         with closing(marker):
             while True:
-                try:
-                    if await marker.read(node) != empty:
-                        return "saw"
+                read = await marker.read(node)
+                if read.type == "ok" and read.value != empty:
+                    return "saw"
+                if read.type == "ok" or outcome == "missed":
                     outcome = "missed"
-                except FAILURES as problem:
-                    if outcome != "missed":
-                        outcome = "standby" if self._stands_by(node, problem) else str(problem)
+                else:
+                    outcome = "standby" if self._stands_by(node, read) else read.error or ""
                 waited = clock.time() - began
                 if waited > Timing.of(self.database).formation_seconds or (
                     outcome == "standby" and waited > REFUSAL_S
@@ -281,7 +275,7 @@ class Formation:
                     return outcome
                 await asyncio.sleep(POLL_S)
 
-    def _stands_by(self, node: str, problem: Exception) -> bool:
+    def _stands_by(self, node: str, read: Op) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
-        is_expected = isinstance(problem, Definite) and not UNREACHED.match(str(problem))
+        is_expected = read.type == "fail" and not UNREACHED.match(read.error or "")
         return is_expected or not Replication.of(self.database).standbys_serve or self.cluster.follows(node)

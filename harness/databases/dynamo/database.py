@@ -17,7 +17,7 @@ from sunder.harness.core.client import Node
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
 from sunder.harness.core.declaration import DAMAGES
-from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.guarantees import Checks, describe_to
 from sunder.harness.core.parts import (
     Choices,
     Deployment,
@@ -99,7 +99,8 @@ class DynamoChecks(Checks):
         o, test, families = self.database.settings, self.database.test, set(self.database.test.families)
         if workload.name == "api":
             holds = o.mode == "siblings" and families <= KEEP_DISKS
-            return (holds and workload.declare(self.database, "linearizable")) or {}
+            declared = describe_to(workload, self.database)._replace(levels={"api": "linearizable"})
+            return workload.declare(declared) if holds else {}
         guaranteed: dict[str, Any] = {}
         if o.mode == "siblings":
             guaranteed |= {

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.core.interpreter import Worker
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, Ended
 from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Service, list_services
-from sunder.history.generator import MS, NEVER, Context, Generator, Pending, Step
+from sunder.history.generator import MS, NEVER, Ask, Context, Generator, Pending, Step
 from sunder.history.op import NEMESIS, TEST_COMMAND, Op
+from sunder.history.recorder import Recorder
 
 T = TypeVar("T")
 
@@ -41,6 +44,20 @@ class Command(NamedTuple):
     name: str
     path: str
     service: Service
+
+
+class _Invoker(NamedTuple):
+    """Runs one command. It has no connection."""
+
+    execute: Callable[[Op], Awaitable[Op]]
+
+    def prepare(self, op: Op) -> Op:
+        return op
+
+    async def invoke(self, op: Op, recorder: Recorder) -> Op:
+        return await self.execute(op)
+
+    def close(self) -> None: ...
 
 
 class Template(Participant):
@@ -178,36 +195,33 @@ class Template(Participant):
         return task
 
     async def _run(self, command: Command, process: int) -> None:
-        session, service = self.session, command.service
-        node = service.name if service.name in session.world.nodes else None
-        asked = session.recorder.invoke(Op(process, "invoke", TEST_COMMAND, command.name, node=node))
+        session, name = self.session, command.service.name
+        invoker = _Invoker(partial(self._execute, command))
+        worker = Worker(lambda _process, _node: invoker, session.recorder, session.errors, process)
+        ask, node = Ask(TEST_COMMAND, command.name), name if name in session.world.nodes else None
+        done = worker.complete(worker.begin(ask, node) or await worker.perform())
+        self._free.append(process + self._slots * (done.type == "info"))
+        del self._running[cast("asyncio.Task[None]", asyncio.current_task())]
+
+    async def _execute(self, command: Command, asked: Op) -> Op:
+        service = command.service
         file = f"{OUTPUT}/command-{next(self._numbers)}.jsonl"  # the SDK empties its file, so each command needs its own
         self._read[service.name, file] = 0, asked.time
-        try:
-            outcome = await service.run(command.path, file)
-            is_stopped = self._is_stopping and bool(outcome.status)
-            status = None if is_stopped else outcome.status
-            lines = [line[:LINE_MAX] for line in outcome.output.splitlines() if line.strip()][-LINES_MAX:]
-            ended = Ended(service.name, status, tuple(lines if status else ()), is_stopped)
-            error = "sunder killed it, because its time was over" if is_stopped else outcome.problem
-            if outcome.has_started:
-                await self._collect(service, file)
-        except Exception as problem:
-            session.errors.append(f"{type(problem).__name__}: {problem}")
-            done = asked.complete_as("info", error=str(problem), harness_error=True)
-        else:
-            kind = "ok" if status == 0 else "info" if outcome.has_started else "fail"
-            meta = {
-                name: value for name, value in msgspec.to_builtins(ended).items() if value or name == "status"
-            }
-            done = asked.complete_as(kind, error=f"exit status {status}" if status else error or None, **meta)
-            if outcome.has_started and status is None:
+        outcome = await service.run(command.path, file)
+        is_stopped = self._is_stopping and bool(outcome.status)
+        status = None if is_stopped else outcome.status
+        lines = [line[:LINE_MAX] for line in outcome.output.splitlines() if line.strip()][-LINES_MAX:]
+        ended = Ended(service.name, status, tuple(lines if status else ()), is_stopped)
+        error = "sunder killed it, because its time was over" if is_stopped else outcome.problem
+        if outcome.has_started:
+            await self._collect(service, file)
+            if status is None:
                 self._interrupted = command.name
-        session.recorder.complete(done)
-        self._free.append(process + self._slots * (done.type == "info"))
-        self._running = {
-            task: each for task, each in self._running.items() if task is not asyncio.current_task()
+        kind = "ok" if status == 0 else "info" if outcome.has_started else "fail"
+        meta = {
+            name: value for name, value in msgspec.to_builtins(ended).items() if value or name == "status"
         }
+        return asked.complete_as(kind, error=f"exit status {status}" if status else error or None, **meta)
 
     async def _await_commands(self, tasks: Sequence[asyncio.Task[None]], limit_s: float) -> None:
         """Waits for these commands, and kills them after the time limit."""

@@ -7,11 +7,12 @@ explain gets all other orders, and then repetitions that teach which fields vary
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import count
 
 import msgspec
 
-from sunder.harness.core.interpreter import RETRY_NS, perform_all
+from sunder.harness.core.interpreter import RETRY_NS, OwnClient, perform_all
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Timing
 from sunder.harness.core.rounds.reads import begin_at
@@ -24,6 +25,7 @@ from sunder.harness.plugins.api.serial import Seen, Specification
 from sunder.harness.plugins.api.variation import list_scalars
 from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
+from sunder.history.recorder import Recorder
 
 SAMPLES_MIN, SAMPLES_MAX = 12, 60
 """The limits for the number of cases that show what varies. Within them, each operation gets one."""
@@ -39,6 +41,23 @@ TIME_FACTOR, TIME_NS_MIN = 6, 180_000_000_000
 """The serial runs may take this many times as long as the clients ran."""
 
 
+class _SerialInvoker:
+    """Each operation is one serial run. Its value has the arguments of `Caller.run_serially`."""
+
+    def __init__(self, session: Session, process: str, node: str) -> None:
+        self._caller: Caller = session.workload.connect(session.cluster, node, process)
+
+    def prepare(self, op: Op) -> Op:
+        return op
+
+    async def invoke(self, op: Op, recorder: Recorder) -> Op:
+        run = await self._caller.run_serially(*op.value)
+        return op.complete_as("ok", run) if run else op.complete_as("info", error="a call got no answer")
+
+    def close(self) -> None:
+        self._caller.close()
+
+
 class SerialRuns(Participant):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
@@ -47,7 +66,7 @@ class SerialRuns(Participant):
         number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX)
         self._samples = [draw_serial_case(signatures, session.draw, i) for i in range(number)]
         self._known = Specification()
-        self._callers: dict[str, Caller] = {}
+        self._clients: dict[str, OwnClient] = {}
         self._turns = count()
         self._is_shared = test.concurrency > 1 or bool(test.families)
         """Whether others use the database before the last read of a case. The fields that they change must be learned too."""
@@ -159,11 +178,15 @@ class SerialRuns(Participant):
             if session.world.now_ns() > self._end_ns or self._failures >= FAILURES_MAX:
                 return False
             node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
-            if node not in self._callers:
-                self._callers[node] = session.workload.connect(session.cluster, node, SERIAL)
+            if node not in self._clients:
+                invokers = partial(_SerialInvoker, session)
+                self._clients[node] = session.open_client(
+                    SERIAL, [node], invokers=invokers, is_recorded=False
+                )
             noise = self._find_noise() if self._is_shared and pace in ("disturbed", "slow") else None
             like = seen if pace == "spread" else None
-            run = await self._callers[node].run_serially(case, order, pace, noise, like)
+            done = await self._clients[node].perform(Ask(SERIAL, value=(case, order, pace, noise, like)))
+            run: SerialRun | None = done.value
             if run and not _list_refused(run.answers) <= refused:
                 refused |= _list_refused(run.answers)  # a refusal specifies something only if it comes again
             elif run:
@@ -197,8 +220,8 @@ class SerialRuns(Participant):
         self._end_ns = self.session.world.now_ns() + max(TIME_NS_MIN, TIME_FACTOR * test.time_ns)
 
     def close(self) -> None:
-        while self._callers:
-            self._callers.popitem()[1].close()
+        while self._clients:
+            self._clients.popitem()[1].close()
 
 
 def _list_refused(answers: Answers) -> set[int]:

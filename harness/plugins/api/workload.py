@@ -19,11 +19,10 @@ from sunder.history.generator import Ask, Context, Generator, draws, fn, stagger
 from sunder.history.op import BACKUP
 from sunder.workloads.marks import is_operation
 from sunder.workloads.pass_through import PassThrough
-from sunder.workloads.workload import Options
+from sunder.workloads.workload import Declaration, Options
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import Cluster
-    from sunder.harness.core.database import Database
     from sunder.harness.core.test import Test
     from sunder.harness.plugins.api.caller import Caller
 
@@ -60,8 +59,10 @@ class Api(PassThrough, frozen=True, kw_only=True):
         if BACKUP in test.families or database.client.load is not None:
             yield "the workload api chooses its own calls, and no restore may undo them: leave out backup, and the client's `load`"
 
-    def declare(self, database: Database, level: Any) -> dict[str, Any]:
-        if level is None and database.test.world.nodes > 1 and _is_weak(database):
+    def declare(self, database: Declaration) -> dict[str, Any]:
+        level = database.levels.get(self.name)
+        is_weak = database.keeps_siblings or database.levels.get("register", "linearizable") != "linearizable"
+        if level is None and database.nodes > 1 and is_weak:
             raise ValueError(
                 f"serial orders can judge calls through different nodes only if they are linearizable: {LEVELS}"
             )
@@ -125,15 +126,6 @@ class Api(PassThrough, frozen=True, kw_only=True):
         with suppress(msgspec.ValidationError):
             return str(msgspec.convert(value, Case, str_keys=True))
         return super().format_operation(f, key, value)
-
-
-def _is_weak(database: Database) -> bool:
-    """Whether the database says that its registers are not linearizable."""
-    from sunder.harness.core.client import takes
-    from sunder.harness.core.declaration import list_levels
-
-    keeps_siblings = takes(database.client, "write", "context")
-    return keeps_siblings or list_levels(database).get("register", "linearizable") != "linearizable"
 
 
 def _ask_cases(options: Options) -> Generator:

@@ -120,7 +120,7 @@ class Store(sunder.Database):
             "never written failed, but should return None: KeyError",
         ),
         (REGISTERS.replace("return False", "return"), "cas-register", "did not hold `old` succeeded"),
-        (REGISTERS + GUARANTEES, "set", "add never succeeded: `cas` with `old` = None must store"),
+        (REGISTERS + GUARANTEES, "set", "`cas` with `old` = None must store"),
     ],
 )
 def test_try_performs_some_operations_of_each_workload(
@@ -134,9 +134,11 @@ def test_try_performs_some_operations_of_each_workload(
     connection = DriverConnection(
         sys.modules[file.stem].Client, lambda _: sunder.Node("n1", "here", 1), workload=workload
     )
-    with pytest.raises(smoke_test.Wrong, match=problem) if problem else nullcontext():
+    with pytest.raises(ValueError, match=problem) if problem else nullcontext():
         asyncio.run(
-            smoke_test.perform(connection, WORKLOADS[workload], Options(keys=1), declared_by(settings))
+            smoke_test.perform(
+                lambda _: connection, WORKLOADS[workload], Options(keys=1), declared_by(settings)
+            )
         )
 
 

@@ -10,7 +10,9 @@ import pytest
 import sunder
 from sunder.harness.core.cluster.answers import CHANGES, RETURNS, check_answer
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.smoke_test import Wrong, check_held_lock
+from sunder.harness.core.smoke_test import perform
+from sunder.workloads import LOCK, find_workload
+from sunder.workloads.workload import Options
 
 STEPS = [("append", "k0", 1), ("r", "k0", None)]
 ARGUMENTS = {"txn": (STEPS,), "generate": (), "poll": ({"partition0": 0},), "balances": (["account0"],)}
@@ -47,7 +49,7 @@ ARGUMENTS = {"txn": (STEPS,), "generate": (), "poll": ({"partition0": 0},), "bal
     ],
 )
 def test_answers_are_recorded_as_plain_data(method: str, workload: str, returned: Any, recorded: Any) -> None:
-    assert check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, workload) == recorded
+    assert check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, find_workload(workload)) == recorded
 
 
 @pytest.mark.parametrize("method", [*RETURNS, "own"])
@@ -75,7 +77,7 @@ def test_no_other_type_enters_the_history(method: str, returned: Any) -> None:
 )
 def test_an_answer_that_checkers_would_misread_is_refused(method: str, workload: str, returned: Any) -> None:
     with pytest.raises(sunder.UsageError, match="change this method of the client"):
-        check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, workload)
+        check_answer(method, ARGUMENTS.get(method, ("k0",)), returned, find_workload(workload))
 
 
 def test_every_operation_is_checked() -> None:
@@ -146,12 +148,15 @@ def test_try_finds_a_client_that_acquires_a_held_lock(refused: bool | None) -> N
             held.add(key)
             return True
 
+        def release(self, key: str) -> None:
+            held.remove(key)
+
     async def tried() -> None:
         node = sunder.Node("n1", "10.0.0.1", 1)
-        await check_held_lock(*(DriverConnection(Locks, lambda _: node, workload="lock") for _ in range(2)))
+        await perform(lambda _: DriverConnection(Locks, lambda _: node, workload="lock"), LOCK, Options(), {})
 
     if refused is None:
-        with pytest.raises(Wrong, match="must return False"):
+        with pytest.raises(ValueError, match="must return False"):
             asyncio.run(tried())
     else:
         asyncio.run(tried())

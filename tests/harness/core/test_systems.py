@@ -395,8 +395,9 @@ def test_a_server_without_replication_gets_one_node(monkeypatch: pytest.MonkeyPa
 def test_a_guarantee_without_a_checker_is_refused() -> None:
     [problem] = problems_of(Shop(), "set")
     assert problem.startswith(
-        "what shop guarantees for set is not clear: 'linearisable' is unknown; use linearizable"
+        "what shop guarantees for set is not clear: 'linearisable' is unknown; use eventual, "
     )
+    assert ", linearizable, or the parameters" in problem
 
 
 class Ledger(sunder.Database):

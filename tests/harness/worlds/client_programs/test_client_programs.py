@@ -93,7 +93,7 @@ def test_a_program_can_run_every_workload_that_a_class_can(tmp_path: Path) -> No
     for name in names:
 
         async def scene(connection: DriverConnection, _: ClientProcesses, name: str = name) -> None:
-            await smoke_test.perform(connection, WORKLOADS[name], Options(keys=3), {})
+            await smoke_test.perform(lambda _: connection, WORKLOADS[name], Options(keys=3), {})
 
         play(scene, tmp_path, client, name)
 

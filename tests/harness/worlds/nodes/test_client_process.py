@@ -8,9 +8,11 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
+from containers import node_image
 
 import sunder
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -142,3 +144,24 @@ def test_random_faults_never_hit_all_clients() -> None:
     assert hit == {1, 2, 3, 4, 5}
     counts = Counter(type(each) for each in chosen)
     assert counts[PauseClients] > counts[KillClients] > 10 < counts[CutOffClients]
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.parametrize("workload", ["set", "cas-register", "watch", "api"])
+def test_any_workload_runs_with_faults_on_clients_and_replays(workload: str, tmp_path: Path) -> None:
+    """These workloads have composite operations, single calls, streams, and several connections for one client."""
+    node_image()
+    first = sunder.run(
+        system="etcd",
+        world="docker",
+        workload=workload,
+        nemesis="client",
+        time="8s",
+        rate=40,
+        seed=1,
+        runs=tmp_path,
+    )
+    for result in (first, sunder.replay(first)):
+        assert result.verdict is sunder.Valid.VALID, result
+        assert "client" in result.history.header.families

@@ -1,0 +1,53 @@
+"""Lets the interpreter send operations straight to the database's client, for keys that belong to no workload."""
+
+import time
+from collections.abc import Callable
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.interpreter import OwnClient, Worker
+from sunder.history.op import Op
+from sunder.history.recorder import Recorder
+from sunder.workloads.connection import Definite, Indefinite
+
+MISTAKES = (ImportError, NameError, AttributeError, TypeError)
+"""Exceptions that show a mistake in the user's code. Repeating the call would not help."""
+
+
+class _DirectInvoker:
+    """Unlike in a workload, `fail` means that the client has refused: a read without an answer is `info` too."""
+
+    def __init__(self, connection: DriverConnection) -> None:
+        self._connection = connection
+
+    def prepare(self, op: Op) -> Op:
+        return op
+
+    async def invoke(self, op: Op, recorder: Recorder) -> Op:
+        try:
+            if op.f == "watch":
+                found = await self._connection.watch(op.key, op.value, is_final=True)
+                return op.complete_as("ok", found.changes)
+            return op.complete_as("ok", await self._connection.perform(op.f, op.key, op.value))
+        except UsageError as mistake:  # the workload reports it, with one of its own keys
+            return op.complete_as("info", error=str(mistake), is_mistake=True)
+        except (Definite, Indefinite) as problem:
+            is_mistake = isinstance(problem.__cause__, (*MISTAKES, UsageError))
+            outcome = "fail" if isinstance(problem, Definite) else "info"
+            return op.complete_as(outcome, error=str(problem), is_mistake=is_mistake)
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+def open_direct_client(connect: Callable[[], DriverConnection], node: str, errors: list[str]) -> OwnClient:
+    """Returns a client whose operations are not in the history. Errors of the harness are added to `errors`."""
+    worker = Worker(
+        lambda _process, _node: _DirectInvoker(connect()), Recorder(None, time.monotonic_ns), errors
+    )
+    return OwnClient(worker, [node], lambda: "direct")
+
+
+def is_hopeless(done: Op) -> bool:
+    """Whether an operation has failed because of wrong code, so that it will fail again."""
+    return bool(done.meta.get("is_mistake") or done.meta.get("harness_error"))

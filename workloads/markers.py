@@ -1,0 +1,43 @@
+"""Says how a client changes a marker: a key that no workload uses (harness/core/cluster/markers.py)."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from sunder.history.generator import Ask
+
+FIRST = 900_000_001
+"""Markers and their values are numbered from here, far beyond those of the workloads."""
+
+
+class Marking(msgspec.Struct, frozen=True):
+    """The operations that change a key and read it. They go straight to the client, and not to the workload's invoker."""
+
+    workload: str
+    write: Callable[[str, int], Ask]
+    """Gets the key, and counts its writes from 1."""
+    read: Callable[[str], Ask]
+    show: Callable[[Any], Any] = lambda answer: answer
+    """Removes from the answer of a read what differs between keys with equal data."""
+
+
+def mark_with(workload: str, write: str, read: str, argument: Any = None) -> Marking:
+    """Returns the marking whose writes store a number, and whose reads have this argument."""
+    return Marking(
+        workload, lambda key, turn: Ask(write, key, FIRST + turn), lambda key: Ask(read, key, argument)
+    )
+
+
+def mark_in_transactions(workload: str, write: str) -> Marking:
+    """Returns the marking whose transactions have one step."""
+    return Marking(
+        workload,
+        lambda key, turn: Ask("txn", key, [[write, key, turn]]),
+        lambda key: Ask("txn", key, [["r", key, None]]),
+        lambda steps: steps[0][2],
+    )
+
+
+IN_REGISTER = mark_with("register", "put", "get")
+"""Any client with the methods `read` and `write` can do this."""

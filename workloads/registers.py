@@ -1,0 +1,109 @@
+"""What the workloads on registers share: the levels that a register can guarantee, and its check in `sunder try`."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, cast
+
+from sunder.checkers.guarantees import SESSION_KINDS
+from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
+from sunder.checkers.registry import read_level
+from sunder.history.durations import duration_seconds
+from sunder.history.generator import Ask
+from sunder.workloads.workload import Declaration, Perform
+
+ONE_VALUE = ("causal", "sequential", "ordered-sequential", "regular", "linearizable")
+"""The levels of registers that always hold a single value."""
+
+REGISTER_LEVELS = ("no-lost-writes", "converges", "eventual", *SESSION_KINDS, "session", *ONE_VALUE)
+"""What a register can guarantee (docs/guides/your-database.md)."""
+
+SYNONYMS = {
+    "convergence": "converges",
+    "convergent": "converges",
+    "eventually-consistent": "eventual",
+    "sessions": "session",
+    "session-guarantees": "session",
+    "read-my-writes": "read-your-writes",
+    "linearizability": "linearizable",
+}
+
+
+def declare_register(name: str, database: Declaration) -> dict[str, Any]:
+    """Returns the guarantees of the workload with this name. Raises ValueError if its level is not valid."""
+    siblings = database.keeps_siblings
+    given = database.levels.get(name, "eventual" if siblings else "linearizable")
+    if isinstance(given, dict | bool):
+        return {"linearizability": read_level("linearizability", given)}
+    levels, seconds_max = register_levels(given)
+    if siblings and (single := [level for level in ONE_VALUE if level in levels]):
+        raise ValueError(
+            f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
+            "guarantee `eventual`, and perhaps `session`"
+        )
+    found: dict[str, Any] = {}
+    converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
+    if converges and database.compares_replicas:
+        found["convergence"] = {"seconds_max": seconds_max} if seconds_max else {}
+    if levels & {"regular", "linearizable"}:
+        found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
+    if levels & {"sequential", "ordered-sequential"}:
+        found["sequential"] = "ordered-sequential" if "ordered-sequential" in levels else True
+    if "causal" in levels:
+        found["causal"] = True
+    if kinds := [kind for kind in SESSION_KINDS if levels & {kind, "session"}]:
+        found["sessions"] = {"kinds": kinds}
+    if siblings:
+        found |= {"lost_writes": "causal", "siblings": True} | ({"resurrection": True} if converges else {})
+    elif levels & {"no-lost-writes", "ordered-sequential"}:
+        found["lost_writes"] = IN_REAL_TIME
+    elif "linearizability" not in found:
+        found["lost_writes"] = UNORDERED if levels == {"converges"} else IN_SESSIONS
+    return found
+
+
+def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
+    """Returns the levels in the guarantee of a register, and its limit for the convergence time in seconds.
+
+    Raises ValueError if the guarantee is not valid.
+
+    >>> levels, seconds = register_levels("No lost writes, converges within 10 s")
+    >>> sorted(levels), seconds
+    (['converges', 'no-lost-writes'], 10.0)
+    """
+    parts = cast("list[Any]", guarantee) if isinstance(guarantee, list | tuple | set) else [guarantee]
+    levels, seconds_max = set[str](), None
+    for part in re.split(r",(?: *and\b)?|\band\b", ",".join(map(str, parts)).lower()):
+        words, limited, time = part.partition("within")
+        level = "-".join(re.findall(r"[^\s_-]+", words)).removesuffix("-consistency")
+        level = SYNONYMS.get(level, level)
+        if level not in REGISTER_LEVELS:
+            raise ValueError(
+                f"{part.strip()!r} is unknown; use one or more of {', '.join(REGISTER_LEVELS)}, "
+                'as in "no lost writes, converges within 10 s"'
+            )
+        if limited:
+            seconds_max = duration_seconds(re.sub(r"\s", "", re.sub(r"seconds?", "s", time)))
+            if level not in ("converges", "eventual") or not 0 < seconds_max <= 86_400:
+                raise ValueError(
+                    f'{part.strip()!r} is no possible limit; write one as in "converges within 10 s"'
+                )
+        levels.add(level)
+    return levels, seconds_max
+
+
+async def try_new_key(perform: Perform, guarantees: Mapping[str, Any], *, compares: bool) -> None:
+    """Raises ValueError if the client misreports a key that was never written."""
+    guaranteed = guarantees.get("linearizability")
+    initial = cast("dict[str, Any]", guaranteed).get("initial") if isinstance(guaranteed, dict) else None
+    read = await perform(0, Ask("get", "new"))
+    if read.type != "ok":
+        raise ValueError(
+            f"`read` of a key that was never written failed, but should return {initial}: {read.error}"
+        )
+    if read.value != [each for each in (initial,) if each is not None]:
+        raise ValueError(
+            f"`read` of a key that was never written returned {next(iter(read.value), None)!r}, but should return {initial}. If all "
+            "keys begin with a value, add it to `guarantees`, such as {'register': {'initial': 0}}."
+        )
+    if compares and (await perform(0, Ask("cas", "new", (1, 2)))).type == "ok":
+        raise ValueError("`cas` of a key that did not hold `old` succeeded, but should return False")
