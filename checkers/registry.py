@@ -64,15 +64,15 @@ def read_level(checker: str, level: Any) -> Any:
     consistent = {name: {"consistency": name} for name in kind.levels} if kind.levels[1:] else {}
     named: dict[str, Any] = {"linearizable": True, **consistent, **kind.other_levels}
     given = kind.usual_level if level is None else level
-    parameters = named.get(given, given) if isinstance(given, str) else given
+    parameters: Any = named.get(given, given) if isinstance(given, str) else given
     if parameters is False:
         raise ValueError(
             f'False would judge nothing; to leave it out, add `checks = sunder.Checks(waived={{"{checker}": REASON}})`'
         )
     if isinstance(parameters, dict) and isinstance(kind.usual_level, str):  # they must not weaken the level
         own = cast("dict[str, Any]", parameters)
-        usual: Any = named.get(str(own.get("consistency", kind.usual_level)))
-        parameters = (usual if isinstance(usual, dict) else {}) | own
+        name = str(own.get("consistency", kind.usual_level))
+        parameters = {**named[name], **own} if name in consistent else own
     try:
         return msgspec.to_builtins(msgspec.convert(parameters, kind.guarantee or Any))
     except msgspec.ValidationError:

@@ -83,12 +83,14 @@ if TYPE_CHECKING:
     from sunder.workloads.connection import Indefinite as Indefinite
     from sunder.workloads.connection import Position as Position
     from sunder.workloads.connection import Siblings as Siblings
+    from sunder.workloads.markers import Marking as Marking
     from sunder.workloads.marks import KEY as KEY
     from sunder.workloads.marks import NAMESPACE as NAMESPACE
     from sunder.workloads.marks import VALUE as VALUE
     from sunder.workloads.marks import earlier as earlier
     from sunder.workloads.marks import keys as keys
     from sunder.workloads.marks import operation as operation
+    from sunder.workloads.workload import Declaration as Declaration
     from sunder.workloads.workload import Workload as Workload
 
 # In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
@@ -148,7 +150,8 @@ PUBLIC = {
     "history.op": ("Op",),
     "workloads.connection": ("Compacted", "Definite", "Indefinite", "Position", "Siblings"),
     "workloads.marks": ("KEY", "NAMESPACE", "VALUE", "earlier", "keys", "operation"),
-    "workloads.workload": ("Workload",),
+    "workloads.markers": ("Marking",),
+    "workloads.workload": ("Declaration", "Workload"),
 }
 """The public names of each module. The shipped plugins add a few."""
 

@@ -47,10 +47,13 @@ class _Invoker(PassThroughInvoker):
 
 class _Lock(PassThrough, frozen=True, kw_only=True):
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
-        if all([(await perform(client, Ask("acquire", "held"))).type == "ok" for client in range(2)]):
+        if (held := await perform(0, Ask("acquire", "held"))).type != "ok":
+            return  # the workload's own operations show why
+        if (await perform(1, Ask("acquire", "held"))).type == "ok":
             raise ValueError(
                 "`acquire` of a lock that another client holds must return False, but it succeeded (None counts as success)"
             )
+        await perform(0, Ask("release", "held", held.value))  # a client may have only one lock
 
 
 @workload(

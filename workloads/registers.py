@@ -43,7 +43,9 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     found: dict[str, Any] = {}
     converges = database.replicas_agree or bool(levels & {"converges", "eventual"})
     if converges and database.compares_replicas:
-        found["convergence"] = {"seconds_max": seconds_max} if seconds_max else {}
+        found["convergence"] = {"after": "replication"} | (
+            {"seconds_max": seconds_max} if seconds_max else {}
+        )
     if levels & {"regular", "linearizable"}:
         found["linearizability"] = "linearizable" in levels or {"consistency": "regular"}
     if levels & {"sequential", "ordered-sequential"}:

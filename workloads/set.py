@@ -34,6 +34,9 @@ class _Invoker(StoreInvoker):
 
 
 class _Set(StoreWorkload, frozen=True, kw_only=True):
+    writes_by_cas = True
+    usual_mistake = "`cas` with `old` = None must store the first value of a key"
+
     def declare(self, database: Declaration) -> dict[str, Any]:
         # The whole set is one value in a register, and registers are linearizable by default.
         is_default = database.levels.keys().isdisjoint({self.name, "register"})
@@ -41,8 +44,6 @@ class _Set(StoreWorkload, frozen=True, kw_only=True):
 
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
         await try_new_key(perform, guarantees, compares=True)
-        if (first := await perform(0, _replace_marker("first", 1))).type != "ok":
-            raise ValueError(f"`cas` with `old` = None must store the first value of a key: {first.error}")
 
 
 def _replace_marker(key: str, turn: int) -> Ask:

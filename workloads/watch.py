@@ -50,6 +50,8 @@ class _Invoker(PassThroughInvoker):
 
 
 class _Watch(PassThrough, frozen=True, kw_only=True):
+    watches = True
+
     def list_markings(self, client: type) -> Sequence[Marking]:
         # After a compaction, a watch no longer shows the marker.
         return [IN_REGISTER if register.accepts(client) else mark_with(self.name, "put", "watch", 0)]

@@ -84,6 +84,12 @@ class Workload:
     """If a client can run several workloads, the one with the highest priority is its default."""
     content: Content = Content()
     """What a read of a key returns. sunder checks the client's answers against it."""
+    writes_by_cas: bool = False
+    """Whether a `put` that follows a `get` becomes a compare-and-set, if the database has no contexts."""
+    watches: bool = False
+    """Whether its clients watch keys. They then get streams, and their writes may return a `sunder.Position`."""
+    usual_mistake: str = ""
+    """What `sunder try` advises if one of its operations never succeeds."""
     has_model: bool = False
     """Whether a user's model defines its operations. They are then methods of the client, and any of them may change data."""
     markings: tuple[Marking, ...] = ()

@@ -76,15 +76,18 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
         **of_nodes(database, database.test.families),
     }
     declared = describe_to(workload, database)
-    own = workload.declare(declared)
-    if declared.compares_replicas:
-        found["convergence"] = _convergence(database, own.pop("convergence", None))
+    seconds_max = database.test.convergence_max_seconds
+    if declared.compares_replicas:  # without a guarantee or a limit, differences are only measured
+        found["convergence"] = bool(declared.replicas_agree or seconds_max) and {"after": "replication"}
     kinds: dict[str, dict[str, str]] = {}
     for name, each in properties_of(database.client).items():
         kinds.setdefault(each.kind, {})[name] = each.description
     if kinds:
         found["properties"] = kinds
-    return found | own
+    found |= workload.declare(declared)
+    if seconds_max and isinstance(found.get("convergence"), dict):
+        found["convergence"] = found["convergence"] | {"seconds_max": seconds_max}
+    return found
 
 
 def describe_to(workload: Workload, database: Database) -> Declaration:
@@ -140,15 +143,3 @@ def compares_replicas(database: Database, workload: Workload) -> bool:
 def compares_digests(database: Database) -> bool:
     """Whether the members are compared by the client's method `digest` after the recovery."""
     return has_method(database.client, "digest") and database.test.world.nodes > 1
-
-
-def _convergence(database: Database, declared: Mapping[str, Any] | None) -> dict[str, Any] | bool:
-    """Returns the guarantee for `convergence`. Without a guarantee or a limit, differences are only measured."""
-    seconds_max = database.test.convergence_max_seconds
-    if declared is None and not (seconds_max or Replication.of(database).replicas_agree):
-        return False
-    return {
-        "after": "replication",
-        **(declared or {}),
-        **({"seconds_max": seconds_max} if seconds_max else {}),
-    }

@@ -70,6 +70,8 @@ class Session:
     """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
     auditors: Iterator[int] = field(default_factory=count)
     """The numbers for the names of auditors."""
+    errors: list[str] = field(default_factory=list[str])
+    """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     processes: list[Processes] = field(default_factory=list[Processes])
     """What had happened to the nodes' processes when the run ended. Empty until then."""
 
@@ -80,10 +82,6 @@ class Session:
     @property
     def world(self) -> RunningWorld:
         return self.cluster.world
-
-    @property
-    def errors(self) -> list[str]:
-        return self.cluster.errors
 
     def parts(self) -> list[Session]:
         """Returns a session for each workload of this run."""

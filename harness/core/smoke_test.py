@@ -13,7 +13,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.core import declaration
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.cluster.direct import open_direct_client
+from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.parts import Timing
@@ -121,17 +121,17 @@ async def perform(
 
     Raises ValueError if they fail or break a guarantee.
     """
-    kept, errors = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees)), list[str]()
+    kept = journal.MemoryJournal(Header(workload=workload.name, guarantees=guarantees))
     worker = Worker(
         lambda _process, _node: workload.invoker(connect(0), 0, options),
         Recorder(kept, time.monotonic_ns),
-        errors,
+        [],
     )
     with ExitStack() as stack:
 
         @cache
-        def open_client(number: int) -> OwnClient:
-            return stack.enter_context(closing(open_direct_client(partial(connect, number), "", errors)))
+        def open_client(number: int) -> DirectClient:
+            return stack.enter_context(closing(DirectClient(partial(connect, number))))
 
         await workload.try_client(lambda number, ask: open_client(number).perform(ask), guarantees)
     tried, succeeded = set[str](), set[str]()
@@ -144,7 +144,7 @@ async def perform(
             elif UNCHANGED not in (done.error or ""):
                 raise ValueError(f"{ask.f} of {ask.key} failed: {done.error}")
     if never := tried - succeeded:
-        raise ValueError(f"{', '.join(never)} never succeeded")
+        raise ValueError(f"{', '.join(never)} never succeeded: {workload.usual_mistake}".removesuffix(": "))
     for verdict in check_all(journal.read_journal(kept.bytes()), workload.checkers):
         if verdict.fails:
             raise ValueError(verdict.reason)

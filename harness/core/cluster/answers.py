@@ -70,7 +70,7 @@ def check_answer(
                 method, arguments, answer, "siblings with a list of whole numbers or texts"
             ) from None
     if method in CHANGES:
-        return answer if isinstance(answer, Position) and "watch" in workload.methods else answer is not False
+        return answer if isinstance(answer, Position) and workload.watches else answer is not False
     if answer is False and method not in READS:
         return False
     try:

@@ -87,8 +87,11 @@ async def _write_marker(cluster: Cluster) -> tuple[Marker | None, Any, Any]:
                             continue
                         for _ in range(5):  # reads may be stale
                             # Read twice, because a read of a user's model may take the value away.
-                            saved, again = await marker.read(node), await marker.read(node)
-                            if saved.type == again.type == "ok" and empty.value != saved.value == again.value:
+                            saved = await marker.read(node)
+                            again = await marker.read(node) if saved.type == "ok" else saved
+                            if again.type != "ok":
+                                break
+                            if empty.value != saved.value == again.value:
                                 return marker, empty.value, saved.value
                             await asyncio.sleep(POLL_S)
     return None, None, None

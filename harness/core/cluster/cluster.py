@@ -91,8 +91,6 @@ class Cluster:
         self.restored: list[Any] = []
         """The backups that have been restored."""
         self.marker_numbers = count()
-        self.errors: list[str] = []
-        """The errors of the harness, such as an exception in a workload. The database did not cause them."""
         self.observed: dict[tuple[str, str], tuple[object, object]] = {}
         """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""
         self.unusable = set[str]()
@@ -189,7 +187,7 @@ class Cluster:
         )
         if number is None:
             return connect()
-        has_streams = "watch" in find_workload(workload).methods and has_method(self.client, "stream")
+        has_streams = find_workload(workload).watches and has_method(self.client, "stream")
         watcher = self.streams.get_watcher(number, node, connect) if has_streams else None
         return connect(number=first + number, watcher=watcher)
 

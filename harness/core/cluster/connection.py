@@ -81,7 +81,7 @@ class DriverConnection:
         self.hold_ns = 0
         self._workload = find_workload(workload)
         self._contexts = takes(kind, "write", "context")
-        self._compares = "cas" in self._workload.methods and not self._contexts
+        self._compares = self._workload.writes_by_cas and not self._contexts
         self._connect = connect
         self._transport: Transport | None = None
         self._drained = {} if drained is None else drained

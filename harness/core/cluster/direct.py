@@ -6,6 +6,7 @@ from collections.abc import Callable
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.interpreter import OwnClient, Worker
+from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Definite, Indefinite
@@ -40,14 +41,24 @@ class _DirectInvoker:
         self._connection.close()
 
 
-def open_direct_client(connect: Callable[[], DriverConnection], node: str, errors: list[str]) -> OwnClient:
-    """Returns a client whose operations are not in the history. Errors of the harness are added to `errors`."""
-    worker = Worker(
-        lambda _process, _node: _DirectInvoker(connect()), Recorder(None, time.monotonic_ns), errors
-    )
-    return OwnClient(worker, [node], lambda: "direct")
+class DirectClient:
+    """A client whose operations are not in the history. Call `close` after them."""
 
+    def __init__(self, connect: Callable[[], DriverConnection]) -> None:
+        self._errors: list[str] = []
+        recorder = Recorder(None, time.monotonic_ns)
+        worker = Worker(lambda _process, _node: _DirectInvoker(connect()), recorder, self._errors)
+        self._client = OwnClient(worker, [""], lambda: "direct")
 
-def is_hopeless(done: Op) -> bool:
-    """Whether an operation has failed because of wrong code, so that it will fail again."""
-    return bool(done.meta.get("is_mistake") or done.meta.get("harness_error"))
+    async def perform(self, ask: Ask) -> Op:
+        """Returns the completion of one attempt. It has `meta.is_mistake` if wrong code makes it fail again and again.
+
+        Raises RuntimeError after an error of the harness, because no history would show it.
+        """
+        done = await self._client.perform(ask)
+        if self._errors:
+            raise RuntimeError(self._errors.pop())
+        return done
+
+    def close(self) -> None:
+        self._client.close()

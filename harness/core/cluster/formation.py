@@ -16,7 +16,7 @@ from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core import declaration
 from sunder.harness.core.client import describe
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.direct import MISTAKES, is_hopeless
+from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
 from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.properties import Violated, properties_of
@@ -242,7 +242,7 @@ class Formation:
                 if done.type == "ok":
                     return writer, markers, empty.value
                 failures.append(done)
-            if clock.time() > end or all(map(is_hopeless, failures)):
+            if clock.time() > end or all(each.meta["is_mistake"] for each in failures):
                 raise _Unmarked(failures[0].error)
             await asyncio.sleep(POLL_S)
 

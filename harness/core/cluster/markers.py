@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from sunder.harness.core.cluster.direct import open_direct_client
-from sunder.harness.core.interpreter import OwnClient
+from sunder.harness.core.cluster.direct import DirectClient
 from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS
@@ -43,7 +42,7 @@ class Marker:
         # The key looks like those of the workloads, because some clients turn `k7` into the number 7.
         self.key = f"k{FIRST + next(cluster.marker_numbers)}"
         self._cluster, self._marking = cluster, marking
-        self._clients: dict[str, OwnClient] = {}
+        self._clients: dict[str, DirectClient] = {}
 
     async def write(self, node: str, turn: int = 1) -> Op:
         """Changes the key through a node. `turn` counts the writes of this key from 1."""
@@ -65,7 +64,7 @@ class Marker:
         cluster = self._cluster
         if node not in self._clients:
             connect = partial(cluster.connection_to, lambda _: cluster.node(node), self._marking.workload)
-            self._clients[node] = open_direct_client(connect, node, cluster.errors)
+            self._clients[node] = DirectClient(connect)
         return await self._clients[node].perform(ask)
 
 

@@ -120,7 +120,7 @@ class Store(sunder.Database):
             "never written failed, but should return None: KeyError",
         ),
         (REGISTERS.replace("return False", "return"), "cas-register", "did not hold `old` succeeded"),
-        (REGISTERS + GUARANTEES, "set", "`cas` with `old` = None must store"),
+        (REGISTERS + GUARANTEES, "set", "add never succeeded: `cas` with `old` = None must store"),
     ],
 )
 def test_try_performs_some_operations_of_each_workload(
