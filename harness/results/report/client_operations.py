@@ -15,7 +15,7 @@ from sunder.harness.results.wording import ELLIPSIS, cut, json
 from sunder.history.columns import Columns
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
-from sunder.history.op import Process
+from sunder.history.op import READER, Process, is_auditor
 from sunder.history.stored import Stored
 
 Ints = NDArray[np.int64]
@@ -203,13 +203,21 @@ def lanes(rows: ClientOperations, *, is_part: bool = False) -> Lanes:
 
     An operation with an unknown outcome ends its process, and the worker continues under a new, higher process number.
     The new process gets the lane of the old one. In a part of a run, that operation may be missing, so any ended lane is reused.
+    sunder's own readers would need dozens of lanes. So all auditors share one, and so do the final readers of each node.
     """
     of: dict[Process, int] = {}
     holds: list[list[Process]] = []
     unknown = {*rows.last[rows.type >= INFO].tolist()}
     # The free lanes, sorted, as (history line after which the lane is free, lane).
     idle: list[tuple[int, int]] = []
+    shared: dict[str, int] = {}
     for process, first, last in sorted(first_and_last(rows), key=lambda b: (isinstance(b[0], str), b[0])):
+        if group := _name_group(process):
+            if group not in shared:
+                shared[group] = len(holds)
+                holds.append([group])
+            of[process] = shared[group]
+            continue
         if isinstance(process, int) and (before := bisect_left(idle, (first, 0))):
             _, lane = idle.pop(before - 1)
         else:
@@ -220,6 +228,13 @@ def lanes(rows: ClientOperations, *, is_part: bool = False) -> Lanes:
         if is_part or last in unknown:
             insort(idle, (last, lane))
     return Lanes(of, tuple(map(_lane_name, holds)))
+
+
+def _name_group(process: Process) -> str:
+    """Returns the name of the lane that a reader of sunder shares with others, or "" for any other process."""
+    if is_auditor(process):
+        return "auditors"
+    return process.partition("/")[0] if isinstance(process, str) and process.startswith(READER) else ""
 
 
 def _lane_name(processes: list[Process]) -> str:

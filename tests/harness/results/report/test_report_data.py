@@ -101,6 +101,15 @@ def test_overlapping_processes_never_share_a_lane() -> None:
     assert client_operations.lanes(client_operations.read_client_operations(history)).of == {0: 0, 3: 1}
 
 
+def test_sunders_own_readers_share_lanes() -> None:
+    processes = [0, "auditor-1", "auditor-12", "reader-n1", "reader-n1/2", "reader-n2/1"]
+    events = [Op(process, kind, "get", "k") for process in processes for kind in ("invoke", "ok")]
+    history = History(Header(), events)
+    lanes = client_operations.lanes(client_operations.read_client_operations(history))
+    assert lanes.names == ("client 0", "auditors", "reader-n1", "reader-n2")
+    assert [lanes.of[process] for process in processes] == [0, 1, 1, 2, 2, 3]
+
+
 def test_different_clients_have_different_lanes_in_numeric_order() -> None:
     history = parse("""
         2 invoke put 1
