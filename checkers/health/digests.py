@@ -57,6 +57,10 @@ class Catchup(msgspec.Struct, frozen=True, array_like=True):
     first: int | None
     last: int | None
     """The positions in its first and its last answer."""
+    waited_seconds: float = 0
+    """How long the comparison lasted."""
+    is_silent: bool = False
+    """Whether its last answer had no digest."""
 
 
 class _Answer(NamedTuple):
@@ -98,7 +102,7 @@ def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, is_loaded: bool = 
 
 class Digests(Checker):
     name = "digests"
-    claim = "all members report the same digest of their data after each round, and at the end"
+    claim = "all members report the same digest of their data whenever the clients rest"
     subject = "run"
     guarantee = bool | DigestsGuarantee
     needs_recovery = True
@@ -168,24 +172,27 @@ def _list_digests(members: Mapping[str, Sequence[_Answer]]) -> dict[str, list[Di
 
 
 def _measure_catchups(members: Mapping[str, Sequence[_Answer]]) -> Iterator[tuple[str, Catchup]]:
-    """Yields how each member that gave a digest has caught up in one comparison."""
-    members = {node: own for node, own in members.items() if own and own[-1].said.digest}
+    """Yields how each member has caught up in one comparison."""
+    members = {node: own for node, own in members.items() if own}
+    digests = {node: own for node, own in _list_digests(members).items() if own[-1].digest}
     is_loaded = any(own[0].op.meta.get("stage") == "loaded" for own in members.values())
-    if len(members) < 2 or (is_loaded and all(own[-1].said.position is None for own in members.values())):
+    has_positions = any(own[-1].position is not None for own in digests.values())
+    if len(members) < 2 or not digests or (is_loaded and not has_positions):
         return
-    digests = _list_digests(members)
     arrivals = find_arrivals(digests, is_loaded=is_loaded)
-    if not arrivals:  # blame only the members that differ from the majority
-        usual, count = Counter(own[-1] for own in digests.values()).most_common(1)[0]
-        majority = {
-            node: own for node, own in digests.items() if own[-1] == usual and 2 * count > len(members)
-        }
-        arrivals = find_arrivals(majority)
+    if not arrivals:  # the others should have followed those that are furthest ahead, or else the majority
+        highest = max(own[-1].position or 0 for own in digests.values())
+        ahead = [own[-1] for own in digests.values() if (own[-1].position or 0) == highest]
+        usual, count = Counter(ahead).most_common(1)[0]
+        arrivals = find_arrivals(
+            {node: own for node, own in digests.items() if own[-1] == usual and 2 * count > len(ahead)}
+        )
     began_ns = min(own[0].op.end_ns for own in members.values())
+    waited = round((max(own[-1].op.end_ns for own in members.values()) - began_ns) / 1e9, 3)
     for node, own in members.items():
-        at = arrivals.get(node)
+        at, positions = arrivals.get(node), (own[0].said.position, own[-1].said.position)
         seconds = None if at is None else round((own[at].op.end_ns - own[0].op.end_ns) / 1e9, 3)
-        yield node, Catchup(round(began_ns / 1e9, 3), seconds, own[0].said.position, own[-1].said.position)
+        yield node, Catchup(round(began_ns / 1e9, 3), seconds, *positions, waited, node not in digests)
 
 
 def _find_differences(

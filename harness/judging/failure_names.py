@@ -19,15 +19,18 @@ def fingerprint(system: str, checker: str, kind: str) -> str:
     return "/".join((checker, kind, *([system] if system != BUILT_IN else [])))
 
 
-def severity(fingerprint: str) -> tuple[bool, bool, bool, int]:
+def severity(fingerprint: str) -> tuple[bool, bool, bool, bool, int]:
     """Returns a sort key that puts the worst kinds of failure first: lost data before all others, as in a report.
 
     >>> sorted(["sessions/stale-read", "siblings/unresolved", "durability/too-few-copies", "cart/lost/redis"], key=severity)
     ['cart/lost/redis', 'durability/too-few-copies', 'siblings/unresolved', 'sessions/stale-read']
+    >>> min(["availability/stuck", "api/no-order"], key=severity)
+    'api/no-order'
     """
     checker, kind = f"{fingerprint}/".split("/")[:2]
-    finds, place = find_checker(checker).finds, [*CHECKERS, checker].index(checker)
-    return kind not in LOST, finds != "loss", finds not in ("alarm", "crash"), place
+    traits, place = find_checker(checker), [*CHECKERS, checker].index(checker)
+    finds = traits.finds
+    return kind not in LOST, finds != "loss", finds not in ("alarm", "crash"), traits.subject == "run", place
 
 
 def fingerprints(header: Header, verdicts: Sequence[Verdict]) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ TOP, LANE, GAP = 24, 36, 10
 def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
     """Draws a lane for each member, with a line for its position, and a bar for each time that it had to catch up."""
     every = [each for own in progress.values() for each in own]
-    end = max(0.001, *(each.at_seconds + (each.seconds or 0) for each in every))
+    end = max(0.001, *(each.at_seconds + _find_seconds(each) for each in every))
     positions = [at for each in every for at in (each.first, each.last) if at is not None]
     lowest, highest = min(positions, default=0), max(positions, default=0)
 
@@ -28,7 +28,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
             for each in own
             for seconds, position in (
                 (each.at_seconds, each.first),
-                (each.at_seconds + (each.seconds or 0), each.last),
+                (each.at_seconds + _find_seconds(each), each.last),
             )
             if position is not None
         ]
@@ -41,7 +41,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         )
 
     def draw_bar(top: int, node: str, each: Catchup) -> Markup:
-        width = max(1 if each.seconds == 0 else 3, round(x(each.seconds or 0) - LEFT, 1))
+        width = max(1 if each.seconds == 0 else 3, round(x(_find_seconds(each)) - LEFT, 1))
         kind = "late" if each.seconds is None else "behind" if each.seconds else "upper"
         shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{LANE}h-{width}Z", class_=kind)
         return el("g", el("title", f"At {_text(each.at_seconds)}, {node} {_describe(each)}"), shape)
@@ -68,9 +68,14 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
     )
 
 
+def _find_seconds(each: Catchup) -> float:
+    """Returns how long a member was seen behind."""
+    return each.waited_seconds if each.seconds is None else each.seconds
+
+
 def _describe(each: Catchup) -> str:
     if each.seconds is None:
-        return "did not catch up"
+        return "gave no digest" if each.is_silent else "did not catch up"
     return f"caught up within {_text(each.seconds)}" if each.seconds else "was up to date"
 
 

@@ -14,6 +14,8 @@ from sunder.checkers.running import run_checker
 from sunder.harness.core import guarantees
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.session import open_session
+from sunder.harness.results.report import progress
+from sunder.harness.results.tally import read_progress
 from sunder.history.journal import read_journal
 from sunder.history.op import Op
 
@@ -133,3 +135,20 @@ def test_a_single_node_is_not_compared() -> None:
     database = make_database(str)
     test = make_test(database, world=sunder.Docker(nodes=1))
     assert "digests" not in guarantees.collect(test.database, test.workload)
+
+
+@pytest.mark.parametrize(
+    ("answers", "late", "heading"),
+    [
+        ({"n1": (9, "b"), "n2": (3, "a"), "n3": (3, "a")}, ["n2", "n3"], "n2 did not catch up"),
+        ({"n1": (9, "b"), "n2": (9, "b"), "n3": (9, "x")}, ["n3"], "n3 did not catch up"),
+        ({"n1": (9, "b"), "n2": (9, "b"), "n3": TimeoutError()}, ["n3"], "n3 gave no digest"),
+    ],
+)
+def test_the_chart_blames_the_members_that_are_behind_or_silent(
+    answers: dict[str, Any], late: list[str], heading: str
+) -> None:
+    members = read_progress([compare(lambda node, _seconds: answers[node])])
+    assert [node for node, [catchup] in members.items() if catchup.seconds is None] == late
+    assert all(catchup.waited_seconds > 1 for [catchup] in members.values())
+    assert heading in progress.chart(members)
