@@ -218,4 +218,13 @@ def _find_parts(kind: type) -> list[str]:
             raise UsageError(
                 f"`{name}` of {kind.__name__} must be an object: derive a class, and write `{name} = Name()`"
             )
+        if isinstance(each, tuple) and any(isinstance(one, Part) for one in cast("tuple[object]", each)):
+            raise UsageError(
+                f"`{name}` of {kind.__name__} is a tuple, which sunder never reads: remove the comma"
+            )
+        if name in topics and (each is None or isinstance(each, dict)):
+            raise UsageError(
+                f"sunder never reads `{name} = {each}` of {kind.__name__}: write `{name} = sunder.{name.title()}(...)`. "
+                f"If it is your own, give it another name, such as `_{name}`"
+            )
     return [name for name, each in members.items() if isinstance(each, Part)]

@@ -72,6 +72,14 @@ def test_an_optional_object_in_the_wrong_place_is_refused() -> None:
         type("Mine", (Shop,), {"client": type("Own", (Client,), {"replication": agree})})()
 
 
+@pytest.mark.parametrize(
+    "value", [(sunder.Replication(replicas_agree=True),), {"replicas_agree": True}, None]
+)
+def test_a_value_that_only_looks_like_an_optional_object_is_refused(value: Any) -> None:
+    with pytest.raises(sunder.UsageError, match="sunder never reads"):
+        type("Careless", (Shop,), {"replication": value})
+
+
 def test_an_optional_object_counts_under_any_name() -> None:
     class Agreeing(Shop):
         replicaton = sunder.Replication(replicas_agree=True)
