@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Any
 
 import pytest
@@ -101,4 +102,5 @@ def test_a_database_gets_its_known_verdict(system: str, settings: dict[str, Any]
     ended = run_settings(
         resolve({"system": system, "world": "docker", "nodes": 3, "time": "60s", "seed": 1, **settings})
     )
+    gc.collect()  # otherwise, a later test gets the warnings about connections that a driver has left open
     assert ended.verdict is verdict, ended.message
