@@ -53,12 +53,13 @@ def _route(graph: Graph, source: int, target: int) -> tuple[int, ...]:
 
 
 def find_lost_commits(
-    found: list[Transaction], graph: Graph, *, overwrites: bool = False
+    found: list[Transaction], graph: Graph, *, overwrites: bool = False, dirty_reads: bool = False
 ) -> Iterator[Finding]:
     """Finds lost commits. `graph` says how the transactions depend on each other.
 
     With `overwrites`, a transaction may replace a write that it has not seen, as at levels that allow lost updates. Then
-    a commit is lost only if all that is left of its key was written before it began.
+    a commit is lost only if all that is left of its key was written before it began. With `dirty_reads`, a read does not
+    prove that the writer has committed.
     """
     finals = final_reads(found)
     if not finals:
@@ -69,7 +70,7 @@ def find_lost_commits(
             if step.f != "r":
                 writers[step.key, step.value].append(t)
     committed = {t.index: t.completed for t in found if t.status == "ok"}
-    for each in found:
+    for each in () if dirty_reads else found:
         for step in each.steps if each.status == "ok" else ():
             for value in _values(step.value):
                 # A transaction without an answer has committed if another one read what it wrote.

@@ -67,11 +67,16 @@ class Transactions(Checker):
                 selected.unknown,
             )
         names |= {f.name for f in more}
-        overwrites = "lost-update" not in levels.forbidden(guarantee.level)
-        missing = durability.find_lost_commits(inference.transactions, inference.graph, overwrites=overwrites)
+        forbidden = levels.forbidden(guarantee.level)
+        missing = durability.find_lost_commits(
+            inference.transactions,
+            inference.graph,
+            overwrites="lost-update" not in forbidden,
+            dirty_reads="G1a" not in forbidden,
+        )
         lost = list(missing) if guarantee.durable else []
         out = levels.ruled_out(names)
-        wrong = names & levels.forbidden(guarantee.level)
+        wrong = names & forbidden
         if guarantee.level != "strong-partition-serializable":
             # Report `-partition` anomalies only if there are no other anomalies. Otherwise, another anomaly, such as
             # one that ends with `-realtime`, usually shows the same violation.

@@ -285,3 +285,21 @@ def test_the_summary_says_if_lost_commits_could_not_be_found() -> None:
             "transactions", parse(LAST_TWO_APPENDS, Header(guarantees={"transactions": terms}))
         )
         assert ("durability not judged" in verdict.evidence["summary"]) is durable
+
+
+@pytest.mark.parametrize(
+    ("level", "valid"), [("read-uncommitted", Valid.VALID), ("read-committed", Valid.INVALID)]
+)
+def test_a_dirty_read_does_not_prove_a_commit(level: str, valid: Valid) -> None:
+    events = """
+        0 invoke txn [["append","x",1]]
+        0 ok txn [["append","x",1]]
+        1 invoke txn [["append","x",2]]
+        2 invoke txn [["r","x",null]]
+        2 ok txn [["r","x",[1,2]]]
+        1 info txn [["append","x",2]]
+        reader invoke txn [["r","x",null]] final=true
+        reader ok txn [["r","x",[1]]]
+    """
+    verdict = run_checker("transactions", parse(events, Header(guarantees={"transactions": level})))
+    assert verdict.valid is valid, verdict.reason
