@@ -17,6 +17,7 @@ judged together with a valid one, as it would be in the whole history.
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -81,7 +82,7 @@ class _Window:
     def __init__(self, number: int) -> None:
         self.number = number
         self.events: list[Op] = []
-        """Those that were not judged yet."""
+        """Those that were not judged yet. The window of the lasting keys keeps all."""
         self.running = 0
         self.places = array("q")
         """The first and the last index of each stretch of the file with judged events."""
@@ -165,6 +166,7 @@ class WindowJudge:
         for verdict in check_all(self._outline.excerpt(), ["logs", "crashes"]):
             self._announce(verdict)
 
+    @without_gc()
     def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
         """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
         while self.advance():
@@ -258,20 +260,20 @@ class WindowJudge:
 
     def _fetch(self, window: _Window) -> list[Op]:
         """Returns all events of a window. Reads those from the file that have left the memory."""
-        return self._read_places({window.number: window.list_places()}) + window.events
+        return [*chain(*self._read_places({window.number: window.list_places()})), *window.events]
 
-    def _read_places(self, places: Mapping[int, Sequence[tuple[int, int]]]) -> list[Op]:
-        """Returns the events of these windows in these places. Reads no part of the file twice."""
-        found: list[Op] = []
+    def _read_places(self, places: Mapping[int, Sequence[tuple[int, int]]]) -> Iterator[list[Op]]:
+        """Yields the events of these windows in these places, one stretch of the file at a time, and none twice."""
         depths: dict[Process, int] = {}
         for span in _merge_ranges(chain(*places.values())):
+            found: list[Op] = []
             for event in self._stream.read_again(*span):
                 depth, is_call = depths.get(event.process, 0), event.type == "invoke"
                 own = places.get(_find_window(event), ()) if is_call and event.process not in HARNESS else ()
                 if depth or (own and any(first <= event.index <= last for first, last in own)):
                     depths[event.process] = depth + (1 if is_call else -1)
                     found.append(event)
-        return found
+            yield found
 
     def _fetch_latest(self) -> list[Op]:
         numbers = {*sorted(self._windows)[-LAST_WINDOWS:], NO_WINDOW} & self._windows.keys()
@@ -287,8 +289,9 @@ class WindowJudge:
         self._reads_again += sum(op.type == "ok" and op.parent is None and _is_last_read(op) for op in reads)
         if is_first or not (is_given_up or (not window.verdicts and _repeat_answers(reads, window.answers))):
             self._check(window, self._fetch(window))
-        window.places.extend((new[0].index, new[-1].index))
-        window.events = []
+        if window.number != NO_WINDOW:  # its events lie all over the file, which is too long to read again
+            window.places.extend((new[0].index, new[-1].index))
+            window.events = []
         del self._open[window.number]
         self._due.discard(window.number)
         self._by_key.clear()
@@ -405,8 +408,8 @@ class WindowJudge:
             number: [(a, b) for a, b in window.list_places() if any(a <= d and c <= b for c, d in wanted)]
             for number, window in self._windows.items()
         }
-        events = _select_overlapping(self._read_places(places), wanted)
-        found = self._outline.excerpt(events)
+        parts = chain(self._read_places(places), (each.events for each in self._windows.values() if wanted))
+        found = self._outline.excerpt(event for part in parts for event in _select_overlapping(part, wanted))
         found.complete_ranges = _merge_ranges([*found.complete_ranges, *ranges])
         found.torn = self._stream.torn
         return found
@@ -528,11 +531,13 @@ def _join(first: Verdict, others: Sequence[Verdict], evidence: dict[str, Any]) -
 
 
 def _select_overlapping(events: Sequence[Op], ranges: Sequence[tuple[int, int]]) -> Iterator[Op]:
-    """Yields the events of all operations that overlap one of these ranges of indexes, with their parts."""
+    """Yields the events of all operations that overlap one of these merged ranges of indexes, with their parts."""
     chosen: set[int | None] = set()
+    lasts = [last for _, last in ranges]
     for op in pair_events(events):
-        end = (op.complete or op.invoke).index
-        if op.parent in chosen or (op.parent is None and any(a <= end and op.index <= b for a, b in ranges)):
+        at = bisect_left(lasts, op.index)
+        overlaps = at < len(ranges) and ranges[at][0] <= (op.complete or op.invoke).index
+        if op.parent in chosen or (op.parent is None and overlaps):
             chosen.add(op.index)
             yield from filter(None, (op.invoke, op.complete))
 

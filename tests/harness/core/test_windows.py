@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -30,6 +30,7 @@ from sunder.harness.reproduce import inputs, long_runs
 from sunder.history.journal import Journal, read_journal, read_text
 from sunder.history.op import AUDITED, Header, Op, is_auditor
 from sunder.history.recorder import Recorder
+from sunder.history.stream import JournalStream
 from sunder.workloads import WORKLOADS
 from sunder.workloads.keys import generation_of
 
@@ -143,8 +144,8 @@ def test_a_waived_guarantee_does_not_end_the_run() -> None:
     assert Losing.lost and "final" in result.history.phases and not any(each.anomaly for each in heard)
 
 
-def write_history(path: Path, count: int) -> Path:
-    """Writes a correct history with this number of windows."""
+def write_history(path: Path, count: int, *, lasting: Callable[[int], Any] | None = None) -> Path:
+    """Writes a history with this number of correct windows. `lasting` says what each reads from a key that lasts."""
     guarantees = {"linearizability": True}
     journal = Journal(path, Header(system="small", workload="register", guarantees=guarantees, windows=True))
     clock = iter(range(0, 10**15, 1_000))
@@ -155,9 +156,28 @@ def write_history(path: Path, count: int) -> Path:
             for f, asked, answer in (("put", value, value), ("get", None, [value])):
                 op = recorder.invoke(Op(0, "invoke", f, f"k-w{window}", asked))
                 recorder.complete(op.complete_as("ok", answer))
+        if lasting is not None:
+            recorder.complete(recorder.invoke(Op(0, "invoke", "get", "k")).complete_as("ok", lasting(window)))
         recorder.observe(AUDITED, window)
     journal.close()
     return path
+
+
+def test_the_verdict_does_not_read_the_file_again_for_keys_that_last(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = write_history(tmp_path / "history.jsonl.gz", 100, lasting=lambda window: [7] * (window == 50))
+    read_again, spans = JournalStream.read_again, list[int]()
+
+    def count(stream: JournalStream, first: int, last: int) -> Iterator[Op]:
+        spans.append(last - first)
+        return read_again(stream, first, last)
+
+    monkeypatch.setattr(JournalStream, "read_again", count)
+    result = sunder.check(path)
+    [anomaly] = result.anomalies
+    assert [result.history.event(index).key for index in anomaly.witness] == ["k"]
+    assert sum(spans) < len(result.history) / 4
 
 
 @pytest.mark.slow
