@@ -181,6 +181,7 @@ async def perform_all(
     asks: Sequence[Ask],
     *,
     patience_seconds: float = 0,
+    since_ns: int | None = None,
     accepts: Callable[[Op], bool] = lambda done: True,
     goes_on: Callable[[], bool] = lambda: True,
 ) -> list[Op | None]:
@@ -188,10 +189,11 @@ async def perform_all(
 
     A client tries an operation on each of its nodes. If all fail, it rests, and goes on with the next operation. Later,
     the failed ones are tried again, and so are those whose answer it does not accept. Clients give up at a failure that
-    comes `patience_seconds` after the last success, and after an error of the harness.
+    comes `patience_seconds` after the last success, and after an error of the harness. Until the first success, the
+    patience counts from `since_ns`, or from now.
     """
     results: list[Op | None] = [None] * len(asks)
-    left, served_ns = dict.fromkeys(range(len(asks))), world.now_ns()
+    left, served_ns = dict.fromkeys(range(len(asks))), world.now_ns() if since_ns is None else since_ns
 
     def is_late() -> bool:
         return world.now_ns() >= served_ns + patience_seconds * SECOND

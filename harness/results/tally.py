@@ -82,7 +82,9 @@ def make_tally(verdicts: Iterable[Verdict]) -> dict[str, int]:
         tally["unresolved siblings"] = len(by_name["siblings"].anomalies) + by_name["siblings"].more
     time = read_agreement(by_name.values())
     tally.update(name_bucket(ROUNDS, each.upper) for each in (time.rounds if time else ()))
-    catchups = (each for own in read_progress(by_name.values()).values() for each in own)
+    catchups = (
+        each for own in read_progress(by_name.values()).values() for each in own if not each.is_silent
+    )
     tally.update(name_bucket(MEMBERS, each.seconds) for each in catchups)
     return dict(tally)
 

@@ -23,7 +23,7 @@ from sunder.harness.plugins.api.differences import list_differences
 from sunder.harness.plugins.api.drawing import draw_serial_case
 from sunder.harness.plugins.api.serial import Seen, Specification
 from sunder.harness.plugins.api.variation import list_scalars
-from sunder.history.generator import SECOND, Ask
+from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
 from sunder.history.recorder import Recorder
 
@@ -119,9 +119,8 @@ class SerialRuns(Participant):
             nodes = (own,) if self._shared.one_node else begin_at(present, next(self._turns))
             shares[nodes].append(Ask(REREAD, key, meta={"final": True}))
 
-        served_ns = (
-            session.world.now_ns()
-        )  # all shares have one patience, because a dead cluster fails them all
+        # All shares have one patience, because a dead cluster fails them all.
+        served_ns = session.world.now_ns()
 
         def take(done: Op) -> bool:
             nonlocal served_ns
@@ -132,8 +131,9 @@ class SerialRuns(Participant):
 
         for nodes, asks in shares.items():
             with closing(session.open_client(READER, nodes)) as client:
-                left_seconds = max(0, patience - (session.world.now_ns() - served_ns) / SECOND)
-                await perform_all(session.world, [client], asks, patience_seconds=left_seconds, accepts=take)
+                await perform_all(
+                    session.world, [client], asks, patience_seconds=patience, since_ns=served_ns, accepts=take
+                )
         return found
 
     async def _explain(self, cases: Sequence[Seen]) -> bool:
