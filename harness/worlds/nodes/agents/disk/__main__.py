@@ -9,7 +9,6 @@ With REQUEST, the program handles only this request and exits. It changes the fi
 that need FUSE fail.
 """
 
-import ctypes
 import json
 import os
 import resource
@@ -17,87 +16,14 @@ import select
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 from ..requests import Requests, attempt  # noqa: TID252  on nodes, the package has another name
-from .fuse import PAGE_BYTES, mount
-from .journal import Draws
-from .layer import Faults, Layer
-from .tree import Tree, digests
+from .control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control, change_files
+from .fuse import mount
+from .layer import Layer
+from .tree import Tree
 
 WATCH_S = 1.0
-MS_REMOUNT = 32
-
-SYNC_NS = 1_000_000
-"""How long a normal fsync takes, as an estimate."""
-
-WRITES_EXPIRE_S = 20.0
-"""The time between two calls of `expire_writes`, which makes old writes durable.
-
-An unsynced write becomes durable after one to two of these intervals. On a real disk, Linux takes about 30 seconds.
-"""
-
-NAMES_EXPIRE_S = 5.0
-"""The time between two calls of `expire_names`, which makes old name changes durable.
-
-ext4 also writes its journal every 5 seconds.
-"""
-
-
-class Control:
-    """Handles requests. Every answer is a JSON object."""
-
-    def __init__(self, layer: Layer, state: Path) -> None:
-        self._layer = layer
-        self._copy = state / "snapshot"
-
-    def answer(self, request: dict[str, Any]) -> dict[str, Any]:
-        layer, faults = self._layer, self._layer.faults
-        match request["do"]:
-            case "probe":
-                pass
-            case "release":
-                layer.power_cut = False
-                layer.release()
-            case "cut-power":
-                layer.cut_power()
-            case "lose-unsynced":
-                layer.release()
-                lost = layer.tree.power_loss(Draws(*request["seed"]), written_back=request["written_back"])
-                layer.power_cut = False
-                return self._probe() | {"lost": vars(lost)}
-            case "fail-fsync":
-                faults.fsyncs_to_fail = 1
-            case "slow-fsync":
-                faults.slow_ns = request["factor"] * SYNC_NS
-            case "fill":
-                faults.room = Draws(*request["seed"]).below(PAGE_BYTES, "room")
-            case "mend":
-                return self._mend()
-            case _:
-                answer = change_files(layer.tree, self._copy, request)
-                if request["do"] in ("rot", "damage"):
-                    layer.invalidate()
-                return answer
-        return self._probe()
-
-    def _mend(self) -> dict[str, Any]:
-        """Ends all faults except a power cut. Only the requests `release` and `lose-unsynced` end a power cut."""
-        hits = self._layer.faults.hits
-        self._layer.faults = Faults()
-        if not self._layer.power_cut:
-            self._layer.release()
-        return self._probe() | {"fired": hits}
-
-    def _probe(self) -> dict[str, Any]:
-        layer, faults = self._layer, self._layer.faults
-        return {
-            "unsynced": layer.tree.unsynced,
-            "at_risk": layer.tree.at_risk,
-            "failed": faults.failed,
-            "late": faults.late,
-            "refused": faults.refused,
-        }
 
 
 def serve_files(directory: str, state: Path) -> None:
@@ -126,61 +52,6 @@ def serve_files(directory: str, state: Path) -> None:
             if time.monotonic() - expired[expire] > interval_s and not layer.power_cut:
                 expired[expire] = time.monotonic()
                 expire()
-
-
-def change_files(tree: Tree, copy: Path, request: dict[str, Any], *, has_fuse: bool = True) -> dict[str, Any]:
-    """Handles the requests that also work without FUSE. `copy` is the directory in which snapshots are stored."""
-    size_file = copy.with_name("size")
-    match request["do"]:
-        case "digests":
-            return {"files": digests(".")}
-        case "snapshot":
-            tree.snapshot(copy)
-            # Without FUSE, do not compare the copy with the files, because the node may change them while they are
-            # copied.
-            return {"copied": not has_fuse or digests(str(copy)) == digests(".")}
-        case "put-back":
-            if request["wiped"] or copy.exists():
-                tree.put_back(None if request["wiped"] else copy)
-            return {}
-        case "damage":
-            draws = Draws(*request["seed"])
-            return {"damaged": tree.damage(request["files"], request["how"], copy, draws)}
-        case "rot":
-            kind = {"unreadable" if has_fuse else "invert": request["unreadable"]}
-            return {"rotten": tree.rot(request["flips"], Draws(*request["seed"]), **kind)}
-        case "probe":
-            return {"refused": int(os.statvfs(".").f_bavail == 0)}
-        case "fill":
-            fill(size_file)
-            return {}
-        case "mend":
-            if size_file.exists():
-                if not resize(int(size_file.read_text())):
-                    return {"full": True}
-                size_file.unlink()
-            return {}
-        case unknown:
-            return {"problem": f"{unknown!r} needs FUSE"}
-
-
-def resize(size: int) -> bool:
-    """Changes the size of the tmpfs in the current directory. Returns whether this succeeded."""
-    kept = os.statvfs(".").f_flag & (
-        os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
-    )  # mount(2) uses the same values for these flags
-    # Use the path ".", because the node could replace the directory with a link while another path is looked up.
-    return ctypes.CDLL(None).mount(None, b".", None, MS_REMOUNT | kept, b"size=%d" % size) == 0
-
-
-def fill(size_file: Path) -> None:
-    """Shrinks the tmpfs to the size of its files. Writes its former size to `size_file`."""
-    for _ in range(50):  # `resize` fails if the files have just grown
-        found = os.statvfs(".")
-        if not size_file.exists():
-            size_file.write_text(str(found.f_blocks * found.f_frsize))
-        if resize((found.f_blocks - found.f_bfree) * found.f_frsize or 1):
-            return
 
 
 if __name__ == "__main__":

@@ -111,6 +111,10 @@ class File(Inode):
             self.unreadable -= set(range(-(-offset // READ_BYTES), (offset + done) // READ_BYTES))
         return done
 
+    def notice_write(self, offset: int, new: bytes, old: bytes) -> None:
+        """Adds a write to the journal that has already changed the real file, without changing its size."""
+        self._add(Write(offset, new, old, self.size))
+
     def truncate(self, size: int) -> None:
         if size < self.size:
             old = os.pread(self.fd, self.size - size, size)

@@ -19,26 +19,11 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from . import fuse
+from .faults import Faults
 from .journal import JOURNAL_BYTES_MAX, File, Inode
 from .tree import Folder, Tree
 
 T = TypeVar("T", bound=Inode)
-
-
-class Faults:
-    """The active faults, and how many requests they have affected."""
-
-    def __init__(self) -> None:
-        self.fsyncs_to_fail = 0
-        self.slow_ns = 0
-        self.room: int | None = None
-        """The free space in bytes while a fault fills the disk, otherwise None."""
-        self.failed = self.late = self.refused = 0
-        """The numbers of failed syncs, of delayed syncs, and of requests that were refused for lack of space."""
-
-    @property
-    def hits(self) -> int:
-        return self.failed + self.late + self.refused
 
 
 class Layer:
@@ -212,7 +197,7 @@ class Layer:
         inode = self._find(Inode, node, handle if valid & fuse.HANDLE else 0)
         if valid & fuse.SIZE and isinstance(inode, File):
             if size > inode.size:
-                self._room(size - inode.size, whole=True)
+                self.faults.take_room(size - inode.size, whole=True)
             inode.truncate(size)
         if valid & fuse.MODE:
             os.fchmod(inode.fd, stat.S_IMODE(mode))
@@ -312,32 +297,10 @@ class Layer:
         handle, offset, size, *_ = fuse.WRITE_IN.unpack_from(body)
         file = self._find(File, node, handle)
         content = bytes(body[fuse.WRITE_IN.size : fuse.WRITE_IN.size + size])
-        if self.faults.room is not None:
-            inside = max(0, min(size, file.size - offset))
-            content = content[: inside + self._room(size - inside, whole=False)]
-            if not content:
-                raise OSError(errno.ENOSPC, "")
-        done = file.write(offset, content)
+        done = file.write(offset, self.faults.fit(content, file.size - offset))
         if file.journal_bytes > JOURNAL_BYTES_MAX:
             file.write_back()
         return struct.pack("<II", done, 0)
-
-    def _room(self, wanted: int, *, whole: bool) -> int:
-        """Returns how many of the `wanted` bytes can still be written before the disk is full.
-
-        If `whole` is True, raises OSError (ENOSPC) unless all of them can be written.
-        """
-        room = self.faults.room
-        if room is None or not wanted:
-            return wanted
-        if wanted <= room:
-            self.faults.room = room - wanted
-            return wanted
-        self.faults.refused += 1
-        if whole:
-            raise OSError(errno.ENOSPC, "")
-        self.faults.room = 0
-        return room
 
     def _fallocate(self, unique: int, node: int, body: memoryview) -> bytes:
         handle, offset, length, mode, _ = fuse.FALLOCATE_IN.unpack_from(body)
@@ -345,7 +308,7 @@ class Layer:
         if mode & ~fuse.KEEP_SIZE:
             raise OSError(errno.EOPNOTSUPP, "")
         grown = max(0, offset + length - file.size)
-        self._room(grown, whole=True)
+        self.faults.take_room(grown, whole=True)
         if grown and not mode & fuse.KEEP_SIZE:
             file.truncate(offset + length)
         return b""

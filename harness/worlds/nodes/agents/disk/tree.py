@@ -315,13 +315,13 @@ def digests(folder: str) -> dict[str, str]:
 def checksum(fd: int) -> int:
     """Returns the checksum of an open file. Skips zeros, because many databases allocate large files in advance."""
     found = 0
-    for at, block in _blocks(fd):
+    for at, block in list_blocks(fd):
         if block.strip(b"\0"):
             found = crc32(block, crc32(b"%d" % at, found))
     return found
 
 
-def _blocks(fd: int) -> Iterator[tuple[int, bytes]]:
+def list_blocks(fd: int) -> Iterator[tuple[int, bytes]]:
     """Yields each block of a file with its offset, except those in holes."""
     at = 0
     while True:
@@ -428,7 +428,7 @@ def _copy_entry(
         file = _open_file(name, source)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         copy = File(os.open(name, flags, dir_fd=target.fd))
-        for at, block in _blocks(file.fd):
+        for at, block in list_blocks(file.fd):
             os.pwrite(copy.fd, block, at)
         os.ftruncate(copy.fd, os.fstat(file.fd).st_size)
         _copy_attributes(file, copy)
