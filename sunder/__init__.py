@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from sunder.harness.judging.result import Result as Result
     from sunder.harness.plugins.api.botocore import botocore_operations as botocore_operations
     from sunder.harness.plugins.kubernetes.world import Kubernetes as Kubernetes
+    from sunder.harness.plugins.lockstep.world import Lockstep as Lockstep
     from sunder.harness.worlds.client_programs.client import ClientProgram as ClientProgram
     from sunder.harness.worlds.containers.world import Docker as Docker
     from sunder.harness.worlds.hosts.world import Ssh as Ssh

@@ -29,7 +29,7 @@ PAGES = (
     "reference/presets.md",
     "decisions/README.md",
 )
-_MARKED = re.compile(r"(<!-- (?P<what>[a-z]+)(?: of (?P<name>[a-z]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
+_MARKED = re.compile(r"(<!-- (?P<what>[a-z]+)(?: of (?P<name>[a-z-]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def options(command: click.Command) -> str:

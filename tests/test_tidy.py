@@ -74,6 +74,7 @@ def test_every_documented_option_exists() -> None:
         "--part",
         "--zones",
         "--key-file",
+        "--security-opt",
     }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh, CI, the benchmarks, and a plugin
     known |= {
         name

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -12,12 +14,13 @@ import pytest
 import scenes
 import simulated
 from cluster import Cluster
-from containers import contained, node_image
+from containers import contained, node_image, program
 from ssh_hosts import Hosts, lent_hosts, over_ssh
 
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.worlds.nodes.running import NodesWorld
-from sunder.nemeses.fault import Kill, Restart, Wipe, healers
+from sunder.nemeses.fault import FAMILIES, FAMILY, Kill, Restart, Wipe, healers
+from sunder.workloads import CART
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
@@ -109,16 +112,43 @@ def _over_ssh(request: pytest.FixtureRequest, folder: Path, families: tuple[str,
     nodes.close()
 
 
+@cache
+def _start_in_lockstep(folder: Path) -> RealNodes:
+    """Returns the only nodes of this process. It must be the controller, as tests/conformance/test_inside_lockstep.py makes it."""
+    import sunder
+    from sunder.databases import Dynamo
+    from sunder.harness.plugins.lockstep.controller.machines import Machines, SimulatedNodes
+    from sunder.harness.plugins.lockstep.roots import plan_on_machine
+
+    families = tuple(each for each in FAMILIES if each not in ("membership", "client", "point"))
+    faults = [FAMILY[each] for each in families]
+    test = sunder.Test(
+        database=Dynamo(), world=sunder.Lockstep(nodes=len(NODES)), workload=CART, faults=faults
+    )
+    machines = Machines(test, folder, dict.fromkeys(NODES, plan_on_machine((), "", ())))
+    return RealNodes(lambda: SimulatedNodes(NODES, program, machines, 1, families=families), families)
+
+
+@contextmanager
+def _in_lockstep(request: pytest.FixtureRequest, folder: Path, families: tuple[str, ...]) -> Generator[Stage]:
+    yield _start_in_lockstep(folder.parent).play
+
+
+IS_IN_LOCKSTEP = platform.release().endswith("-lockstep")
+
 WORLDS = {
     "sim": pytest.param(_simulated, id="sim"),
     "docker": pytest.param(_contained, id="docker", marks=pytest.mark.docker),
     "ssh": pytest.param(
         _over_ssh, id="ssh", marks=[pytest.mark.docker, pytest.mark.ssh, pytest.mark.nightly]
     ),
+    "lockstep": pytest.param(_in_lockstep, id="lockstep"),
 }
 
 
-@pytest.fixture(scope="module", params=list(WORLDS.values()))
+@pytest.fixture(
+    scope="module", params=[each for name, each in WORLDS.items() if (name == "lockstep") == IS_IN_LOCKSTEP]
+)
 def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     """Runs the tests of a module in one world, which is prepared for the faults in the module's FAMILIES."""
     families = getattr(request.module, "FAMILIES", ())

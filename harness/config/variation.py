@@ -17,6 +17,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.fault import CUSTOM_FAULTS
 from sunder.harness.core.session import find_support
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses import POINT
@@ -69,11 +70,15 @@ def _list_families(settings: Settings) -> tuple[str, ...]:
     named = tuple(name for name in settings.nemesis if name != ALL)
     possible = [name for name in FAMILY if _is_possible(replace(settings, nemesis=(*named, name)))]
     world = find_world(settings.world)
-    if world.deterministic and not world.simulated:  # its nodes exist only inside the emulated machine
-        cluster = None
-    else:
-        cluster = Cluster.open(make_test(replace(settings, nemesis=tuple(possible))))
-    return tuple(name for name in possible if cluster is None or find_support(cluster, name).mechanism)
+    test = make_test(replace(settings, nemesis=tuple(possible)))
+    if world.deterministic and not world.simulated:  # its nodes exist only while a run is recorded
+        return tuple(
+            name
+            for name in possible
+            if not (name in CUSTOM_FAULTS and CUSTOM_FAULTS[name].problem(test.world))
+        )
+    cluster = Cluster.open(test)
+    return tuple(name for name in possible if find_support(cluster, name).mechanism)
 
 
 def _draw_families(settings: Settings, draw: Draws) -> Settings:

@@ -46,7 +46,7 @@ def explain_obstacle(test: Test) -> str:
     if BACKUP in test.families:
         return "a restore changes keys that have retired"
     if test.world.deterministic and not test.world.simulated:
-        return "the emulated machine hands over its history only at the end"
+        return f"a run {test.world.where} hands over its history only at the end"
     return ""
 
 

@@ -10,7 +10,7 @@ from sunder.history.op import MAINTENANCE, PROBE, Op
 from sunder.history.recorder import Recorder
 
 RECENT_NS = 250_000_000
-"""In a deterministic world, the state is recorded before a fault if the last record is older than this."""
+"""If looks are inline, the state is recorded before a fault if the last record is older than this."""
 
 LOOK_NS = 300_000_000
 """The time that a look may need on real nodes. It fits only into longer gaps of the plan."""

@@ -117,9 +117,8 @@ class Nemesis:
         self.administrator = Administrator(cluster, recorder)
         self._invoked = 0
         """The number of planned faults and heals so far."""
-        # In a deterministic world, each fault ends before the next one begins, so that a run equals its replay.
-        self._overlaps = not cluster.test.world.deterministic
-        self.looks = Looks(cluster.world, recorder, are_inline=cluster.test.world.deterministic)
+        self._overlaps = cluster.test.world.overlaps_faults
+        self.looks = Looks(cluster.world, recorder, are_inline=not self._overlaps)
         self._steps: dict[str | None, _Step] = {}
         """The open steps, by the key of their operations. A step that begins beside another has its lane as its key."""
         self._late_ns: dict[Lane, int] = {}

@@ -50,8 +50,8 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         replaces=Replication.of(database).copies_min > 1 and not destructive,
         rejoins=declaration.can_rejoin(database),
         leader=declaration.knows_leader(database),
-        # Real nodes may not serve before the others are back, and a deterministic world waits for each restart.
-        staggers=test.world.simulated or not test.world.deterministic,
+        # Real nodes may not serve before the others are back, and without overlaps the nemesis waits for each restart.
+        staggers=test.world.simulated or test.world.overlaps_faults,
         keys=tuple(test.workload.keys(test.workload_options)) if is_sharded else (),
     )
     in_parts = destructive and not test.unrestricted and Replication.of(database).converges

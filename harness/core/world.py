@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from sunder.harness.core.session import Session
     from sunder.harness.core.test import Test
 
+SIMULATED_TIME = "all times are simulated, and computing takes none"
+
 Tell = Callable[[bool, str], None]
 """Receives whether a step of `sunder try` has passed, and what it found."""
 
@@ -49,6 +51,12 @@ class World:
     """Whether the nodes run inside this process, in simulated time. Then waiting and observing cost nothing."""
     deterministic: ClassVar[bool] = False
     """Whether the same test always gives the same history, byte for byte."""
+    simulates_time: ClassVar[bool] = False
+    """Whether real programs run in simulated time, in which computing takes none. Reports then say so."""
+    confirmed_in: ClassVar[str] = ""
+    """The world in which to try a failure again, because only this world's model may have caused it."""
+    compares_with: ClassVar[str] = ""
+    """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
     where: ClassVar[str] = "on real nodes"
     """The world in a sentence, such as "in containers"."""
     is_disposable: ClassVar[bool] = False
@@ -96,6 +104,11 @@ class World:
     def finds_running_nodes(self, database: Database) -> bool:
         """Whether the nodes run before the test starts, and continue afterwards."""
         return False
+
+    @property
+    def overlaps_faults(self) -> bool:
+        """Whether a step of the nemesis may begin before the last one has ended. If not, a run equals its replay."""
+        return not self.deterministic
 
     @property
     def has_service(self) -> bool:

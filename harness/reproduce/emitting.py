@@ -28,7 +28,7 @@ Minimised by `sunder shrink` to {left} of {total} operations and faults in {atte
 from sunder.harness.reproduce.regression import replay_in_test
 
 SCHEDULE = {schedule}
-
+{inputs}
 
 def test_{slug}() -> None:
     result = replay_in_test(SCHEDULE{arguments})
@@ -40,11 +40,22 @@ This failure appears only on real nodes: in {rate}.
 With times={times}, this test misses the bug in about {overlooked:.0%} of its runs.
 """
 
+INPUTS = """
+# The schedule's seed gives the failing run only with these files. If one has changed, the test tries several seeds.
+INPUTS = {inputs}
+"""
+
 PATCH = """
 Keep the bug next to this test, so that CI can show that the test fails with it. Before you commit the fix, run:
 
     git diff -R -- store workloads > {file}
 """
+
+
+class _Name(str):
+    """An argument that is written as a name, without quotes."""
+
+    __repr__ = str.__str__
 
 
 def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) -> Path | None:
@@ -72,6 +83,8 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         arguments["times"] = times
         if rate.times:
             reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)
+    if inputs := result.recorded.environment.get("inputs"):
+        arguments["inputs"] = _Name("INPUTS")
     if used := tuple(plugins.words()[1::2]):
         arguments["plugins"] = used
     text = TEST.format(
@@ -84,6 +97,7 @@ def write_test(source: Input, settings: Settings, shrunk: Shrunk, file: Path) ->
         total=len(source.schedule.events),
         attempts=shrunk.attempts,
         schedule=pformat(content, width=110, sort_dicts=False),
+        inputs=INPUTS.format(inputs=pformat(inputs, width=110)) if inputs else "",
         slug=next_steps.test_name(source.settings),
         arguments="".join(f", {name}={value!r}" for name, value in arguments.items()),
         rate=reliability,

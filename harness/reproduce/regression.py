@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from sunder.harness.config.plugins import load, load_all
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import inputs, replaying, rounds
+from sunder.harness.reproduce import replaying, rounds
+from sunder.harness.reproduce.inputs import of_schedule, settings_in
 from sunder.harness.worlds.simulator.world import Simulator
 
 
@@ -20,6 +21,7 @@ def replay_in_test(
     times: int = 1,
     ineffective: Collection[int] = (),
     plugins: Collection[str] = (),
+    inputs: Mapping[str, str] = {},
     **own: Any,
 ) -> Result:
     """Replays a shrunk schedule until it fails, but at most `times` times. Raises UsageError if it cannot be run.
@@ -28,7 +30,7 @@ def replay_in_test(
     then proves nothing. `ineffective` has the numbers (from 1) of the faults that had none in the original run either.
 
     `plugins` are files or modules to load first. `own` holds options that cannot be set in a schedule, such as `compose`.
-    Paths are relative to the working directory.
+    Paths are relative to the working directory. `inputs` has the hashes of the files that the failing run has read.
     """
     load_all()
     kind = find_world(world)
@@ -40,9 +42,11 @@ def replay_in_test(
         raise SkipTest(reason)
     for name in plugins:
         load(name)
-    source = inputs.of_schedule(schedule, world)
-    settings = inputs.settings_in(source, world, own)
-    in_rounds = replace(source, schedule=rounds.repeat_schedule(source.schedule, world))
+    source = of_schedule(schedule, world)
+    settings = settings_in(source, world, own)
+    in_rounds = replace(
+        source, schedule=rounds.repeat_schedule(source.schedule, world), environment={"inputs": inputs}
+    )
     result = replaying.replay(in_rounds, settings, times=times)
     assert result.attempts is not None
     idle = [f"fault {n}, a {name}" for n, name in result.attempts.ineffective.items() if n not in ineffective]

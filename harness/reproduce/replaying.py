@@ -1,7 +1,7 @@
 """Replays a saved run. `sunder replay`, `sunder.replay` and the emitted regression tests all call `replay`."""
 
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from math import inf
 from pathlib import Path
@@ -27,10 +27,16 @@ from sunder.harness.results import environment as surroundings
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
+from sunder.history.history import Operation
 from sunder.history.journal import read_journal
 from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
+
+SEEDS_AFTER_CHANGE = 5
+"""How many seeds a schedule gets if the inputs of its run have changed. Its own seed then gives another run."""
+
+CHANGES_MAX = 5
 
 
 def replay(
@@ -55,26 +61,39 @@ def replay(
     check_finished(source)
     note_changes(source.environment)
     world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
-    # In an emulated machine, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
+    # In a deterministic world of real programs, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
     # of this work. So the repeated run must choose them again, or its history would differ.
     from_seed = is_repeatable(source, settings) and not world.simulated
 
     def attempt(number: int) -> Result:
-        planned = None if from_seed else variant(schedule, settings.world, number)
+        is_original = from_seed and not (number and world.simulates_time)
+        planned = None if is_original else variant(schedule, settings.world, number)
         try:
             with resource_limits.at_most(seconds_max if world.simulated else None):
-                return _run(settings, planned, source.folder if from_seed else None, saves, watch)
+                return _run(settings, planned, source.folder if is_original else None, saves, watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
             ) from None
 
-    result = _compare(source, map(attempt, range(times)))
+    changed: list[str] = []
+
+    def attempts() -> Iterator[Result]:
+        yield (first := attempt(0))
+        changed.extend(note_changed_inputs(source.environment, first))
+        is_doubtful = bool(changed) and first.verdict is not Valid.INVALID
+        if is_doubtful and times < SEEDS_AFTER_CHANGE:
+            screen.note(
+                f"one seed that passes proves nothing now: trying the schedule with {SEEDS_AFTER_CHANGE} seeds"
+            )
+        yield from map(attempt, range(1, max(times, SEEDS_AFTER_CHANGE * is_doubtful)))
+
+    result = _compare(source, attempts())
     assert result.attempts is not None
     if (
         result.reproduced
         and _is_exact(source, settings)
-        and not (result.attempts.is_identical or source.stretch)
+        and not (result.attempts.is_identical or source.stretch or changed)
     ):
         screen.note(
             "the verdict is the same, but the history differs: the code has changed since the run, or is not deterministic"
@@ -145,7 +164,19 @@ def find_ineffective_faults(result: Result) -> dict[int, str]:
     own = (o for o in result.history.harness_operations if o.process == NEMESIS)
     made = (o for o in own if o.f in FAMILY_OF and o.parent is None)
     idle = faults_without_effect(result.history)
-    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle}
+    return {number: o.f for number, o in enumerate(made, 1) if o.index in idle and not _found_all_synced(o)}
+
+
+def _found_all_synced(fault: Operation) -> bool:
+    """Whether a power loss has ended running nodes that had nothing to lose. That is what a mended fsync looks like."""
+    if fault.f != "power-loss" or fault.type != "ok":
+        return False
+    states = {"before": "running", "after": "dead"}
+    return all(
+        each == {"process": state, "unsynced": 0}
+        for when, state in states.items()
+        for each in fault.value[when].values()
+    )
 
 
 def _is_exact(source: Input, settings: Settings) -> bool:
@@ -184,6 +215,22 @@ def note_changes(environment: Mapping[str, Any]) -> None:
         screen.note(f"the run was made at revision {revision}, this is {now}: results may differ")
 
 
+def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[str]:
+    """Prints and returns the files that an attempt has read, and that differ from those of the original run.
+
+    Only some worlds know their inputs.
+    """
+    then: Any = environment.get("inputs") if type(environment.get("inputs")) is dict else {}
+    now: dict[str, str] = result.recorded.environment.get("inputs", {})
+    changed = [name for name, digest in now.items() if then.get(name, digest) != digest]
+    if changed:
+        more = f" and {len(changed) - CHANGES_MAX} more" * (len(changed) > CHANGES_MAX)
+        screen.note(
+            f"changed since the original run, so its seed gives another run: {', '.join(changed[:CHANGES_MAX])}{more}"
+        )
+    return changed
+
+
 # Replays that stop in the middle of the run
 
 
@@ -201,7 +248,7 @@ def prepare_branches(
     _check_moment(source, seconds)
     if not is_repeatable(source, settings):
         raise UsageError(
-            f"{source.name} cannot continue with other seeds: give the folder of a run in the simulator or the emulated machine, "
+            f"{source.name} cannot continue with other seeds: give the folder of a run in a world that repeats exactly, "
             "and not that of a replay"
         )
     branches = {seed: branch(settings, seconds, seed) for seed in seeds}

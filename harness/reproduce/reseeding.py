@@ -21,10 +21,11 @@ from sunder.nemeses.schedule import Schedule
 def variant(schedule: Schedule, world: str, number: int) -> Schedule:
     """Returns the schedule for the attempt with this number. The first attempt (0) repeats the run exactly.
 
-    Only attempts in the simulator get different seeds, because the delays of messages depend on the seed only there.
+    Only attempts in simulated time get different seeds, because the delays of messages depend on the seed only there.
     """
     seed = (schedule.seed + number) % (SEED_MAX + 1)
-    return msgspec.structs.replace(schedule, seed=seed) if find_world(world).simulated else schedule
+    kind = find_world(world)
+    return msgspec.structs.replace(schedule, seed=seed) if kind.simulated or kind.simulates_time else schedule
 
 
 def branch(settings: Settings, seconds: float, seed: int) -> Settings:

@@ -9,6 +9,8 @@ from pathlib import Path
 import msgspec
 
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.objects import world_settings
+from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.results import run_folder
 
@@ -17,6 +19,7 @@ REGRESSIONS = "tests/regressions"
 _PURPOSES = {
     "explain": "Explain the witness in the terminal",
     "replay": "Repeat the same schedule, and see whether it fails again",
+    "confirm": "Try the same schedule on real nodes, to rule out the simulation as the cause",
     "shrink": "Find the smallest schedule that still fails, and save it as a test",
     "check": "Judge the history again, after you changed a checker",
     "capsule": "Pack the run into one file, to send it to a colleague",
@@ -40,7 +43,11 @@ def after_run(folder: object, settings: Settings, recorded: Iterable[str], *, fa
     needed = ""
     if names := plugins.missing(recorded):
         needed = f" (the run used the plugin {', '.join(names)}: add --plugin with your own copy)"
-    return [Step(_PURPOSES[name] + needed * (name != "capsule"), commands[name]) for name in chosen]
+    return [
+        Step(_PURPOSES[name] + needed * (name != "capsule"), commands[name])
+        for name in chosen
+        if name in commands
+    ]
 
 
 def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str]]:
@@ -67,6 +74,15 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
         "shrink",
         f"{variables}sunder shrink {place}{named}{own} --emit {REGRESSIONS}/test_{test_name(settings)}.py",
     )
+    if other := find_world(settings.world).confirmed_in:
+        kept = configuration.own_settings(settings).items()
+        flags = configuration.own_flags(
+            {key: each for key, each in kept if key in world_settings(WORLDS[other])}
+        )
+        yield (
+            "confirm",
+            f"{variables}sunder replay {place}{named} {shlex.join([*flags, '--world', other, '--times', '3'])}",
+        )
     yield "capsule", f"sunder capsule {place}"
 
 

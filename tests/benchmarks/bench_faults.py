@@ -1,10 +1,10 @@
-"""Counts the faults that are proved to have struck three etcd nodes in containers, for each minute and each CPU minute.
+"""Counts the faults that are proved to have struck three etcd nodes, for each minute and each CPU minute.
 
-    python tests/benchmarks/bench_faults.py [SECONDS] [SEED]
+    python tests/benchmarks/bench_faults.py [SECONDS] [SEED] [docker|lockstep]
 
-Needs Docker. etcd has an election timeout of 100 ms, and its clients give up after 300 ms. The minutes are those of the
+Containers need Docker. etcd has an election timeout of 100 ms, and its clients give up after 300 ms. The minutes are those of the
 whole run, from the start of the containers until the verdict. The CPU time is that of the whole machine, so it must be
-quiet. The goal is 60 faults a minute.
+quiet. The goal is 60 faults a minute in containers, and 100 a CPU minute in lockstep.
 """
 
 from __future__ import annotations
@@ -18,8 +18,6 @@ from pathlib import Path
 import sunder
 from sunder.harness.databases import etcd
 from sunder.nemeses import KILL, PARTITION, PAUSE
-
-GOAL = 60
 
 
 class ImpatientClient(etcd.Etcd.client):
@@ -38,10 +36,10 @@ def read_cpu_seconds() -> float:
     return sum(map(int, (user, nice, system, *interrupts))) / os.sysconf("SC_CLK_TCK")
 
 
-def main(seconds: int = 60, seed: int = 1) -> int:
+def main(seconds: int = 60, seed: int = 1, world: str = "docker") -> int:
     test = sunder.Test(
         database=QuickEtcd(),
-        world=sunder.Docker(nodes=3),
+        world=(sunder.Lockstep if world == "lockstep" else sunder.Docker)(nodes=3),
         workload=sunder.workloads.REGISTER,
         faults=[PARTITION, KILL, PAUSE],
         nemesis_interval_seconds=0.4,
@@ -56,10 +54,10 @@ def main(seconds: int = 60, seed: int = 1) -> int:
     proved, planned = (sum(each[count] for each in families) for count in ("verified", "requested"))
     rounds = sum(op.f == "settle" for op in result.history.nemesis)
     print(f"{proved} of {planned} faults were proved, in {rounds} settled rounds and {minutes * 60:.0f} s")
-    print(f"{proved / minutes:.0f} a minute (the goal is {GOAL}), {proved / cpu_minutes:.0f} a CPU minute")
+    print(f"{proved / minutes:.0f} a minute, {proved / cpu_minutes:.0f} a CPU minute")
     print(result.message)
     return 0 if result.verdict is sunder.Valid.VALID else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(*map(int, sys.argv[1:])))
+    sys.exit(main(*map(int, sys.argv[1:3]), *sys.argv[3:]))

@@ -8,6 +8,7 @@ from sunder.harness.cli.options import option
 from sunder.harness.common import exits, screen
 from sunder.harness.config.configuration import must_exist
 from sunder.harness.config.objects import make_world
+from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.world import Diagnosis
 from sunder.harness.worlds.containers.image import build_node_image
@@ -29,7 +30,12 @@ def doctor(world: str | None, hosts: Path | None) -> int:
     """
     if world is not None:
         must_exist("world", world)
-    for name in [world] if world else ["sim", "docker", "vm", *(["ssh"] if hosts else [])]:
+    exact = (
+        [name for name in WORLDS if WORLDS[name].deterministic and not WORLDS[name].simulated]
+        if not world
+        else []
+    )
+    for name in [world] if world else ["sim", "docker", *exact, *(["ssh"] if hosts else [])]:
         show(name, make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
     return exits.VALID
 

@@ -29,9 +29,9 @@ from sunder.nemeses.schedule import encode_schedule
 @click.command(cls=WithSettings, takes=is_users_choice)
 @click.argument("path", type=FILE, metavar="RUN")
 @with_plugins
-@option("--world", "replay in another world: sim, docker, ssh or vm", "NAME")
+@option("--world", "replay in another world, such as sim or docker", "NAME")
 @count_option(
-    "--times", "number of attempts; in the simulator, each further attempt gets another seed", default=1
+    "--times", "number of attempts; in simulated time, each further attempt gets another seed", default=1
 )
 @option("--time", "simulator: time limit for each attempt, such as 60s  [default: 10m]", "DURATION")
 @option("--until", "emulated machine: open a shell at this time of the run; see also --branches", "DURATION")

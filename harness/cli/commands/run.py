@@ -31,6 +31,7 @@ from sunder.harness.core import declaration
 from sunder.harness.core.following import describe_judging
 from sunder.harness.core.plan import plan_faults
 from sunder.harness.core.progress import Progress
+from sunder.harness.core.world import SIMULATED_TIME
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -310,6 +311,12 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
             if again == SAME
             else f"again    A SECOND RUN DIFFERED: {again}"
         )
+        if again != SAME and (command := find_world(settings.world).compares_with):
+            screen.out(
+                f"compare  {dict(next_steps.next_commands(folder, settings))['replay'].replace('replay', command, 1)}"
+            )
+    if find_world(settings.world).simulates_time:
+        screen.out(f"times    {SIMULATED_TIME}")
     screen.out(f"report   {report}" if report.is_file() else f"folder   {folder}")
     screen.out(f"repeat   {recording.command}")
     if result.verdict is Valid.INVALID:

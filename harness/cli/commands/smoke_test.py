@@ -18,7 +18,7 @@ from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.world import World
 from sunder.harness.results.wording import count
 
-PLACES = ("compose", "roles", "containers", "options")
+PLACES = ("world", "compose", "roles", "containers", "options")
 """The settings that say where the database runs, and its options. The options of worlds are added."""
 
 
@@ -38,6 +38,7 @@ def try_(file: str, **flags: Any) -> int:
 
     \b
         sunder try postgres.py
+        sunder try postgres.py --world lockstep
         sunder try client.py --compose compose.yaml
         sunder try ./client --compose compose.yaml
     """
@@ -61,6 +62,7 @@ def try_(file: str, **flags: Any) -> int:
     )
     own = configuration.own_flags(configuration.own_settings(settings))
     own += ["--roles", ",".join(settings.roles)] if settings.roles else []
+    own += ["--world", flags["world"]] if flags.get("world") else []
     command = shlex.join(["sunder", "run", "--client", file, *own, *size])
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(

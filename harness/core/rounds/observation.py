@@ -148,9 +148,9 @@ class Observation:
     async def _observe_cluster(self) -> None:
         """Records the state of all nodes and links, and reports the progress."""
         session = self._session
-        # Observations are slow in a deterministic world of real nodes. There, hardly anything but faults changes the
+        # Observations are slow in an emulated machine. There, hardly anything but faults changes the
         # state, and the nemesis already records it before and after each fault.
-        regularly = session.test.world.simulated or not session.test.world.deterministic
+        regularly = session.test.world.simulated or session.test.world.overlaps_faults
         turn = 0
         while self._goes_on:
             await session.world.sleep(OBSERVE_EVERY_NS)

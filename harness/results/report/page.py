@@ -11,6 +11,7 @@ from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
+from sunder.harness.core.world import SIMULATED_TIME
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.results import coverage, tally
 from sunder.harness.results.next_steps import Step
@@ -150,7 +151,7 @@ def _verdict(
         "system": header.system,
         "options": options or None,
         "software": _software(environment) or None,
-        "world": header.world,
+        "world": header.world + f": {SIMULATED_TIME}" * find_world(header.world).simulates_time,
         "seed": result.seed,
         "nodes": _nodes(header),
         "duration": duration(run.last_ns) if len(run.history) else "—",

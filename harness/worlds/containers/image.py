@@ -125,7 +125,7 @@ def with_packages(client: Engine, packages: Iterable[str], progress: Progress = 
         debian.append("default-jre-headless")
     with scratch.folder("packages") as folder:
         if artifacts:
-            _fetch_jars(artifacts, folder)
+            fetch_jars(artifacts, folder)
         steps = f"FROM {node.id}\nRUN {_installing(debian)}\nADD content.tar.gz /"
         _build_image(client, tag, steps, {JARS: folder / "jars"} if artifacts else {})
     return tag
@@ -150,7 +150,7 @@ def _find_other_machine(client: Engine) -> str | None:
     return None if (sys.platform, platform.machine()) == ("linux", machine) else machine
 
 
-def _fetch_jars(artifacts: Iterable[str], folder: Path) -> None:
+def fetch_jars(artifacts: Iterable[str], folder: Path) -> None:
     """Downloads Maven artifacts and their dependencies to `folder`/jars."""
     if shutil.which("mvn") is None:
         raise NoImage(

@@ -33,7 +33,7 @@ async def observe(nodes: Mapping[str, RunningNode], mechanisms: Collection[Mecha
     """Observes all nodes and links. Does not wait for datagrams on links that a fault has cut."""
     blocked = {link for each in mechanisms for link in each.blocked}
     look, states, clock_faults = await asyncio.gather(
-        probe_links(nodes, blocked), from_each(nodes.values(), _process), _clock_faults(mechanisms)
+        probe_links(nodes, blocked), from_each(nodes.values(), look_at_process), _clock_faults(mechanisms)
     )
     tested = {link: seen for link, seen in look.links.items() if look.clocks.keys() >= set(link)}
     return ClusterState(
@@ -54,7 +54,7 @@ async def _clock_faults(mechanisms: Iterable[Mechanism]) -> dict[str, Clock]:
     return found
 
 
-async def _process(node: RunningNode) -> Process | Literal["running", "silent"]:
+async def look_at_process(node: RunningNode) -> Process | Literal["running", "silent"]:
     """Returns the state of the node's process. It is `silent` if the process runs, but does not answer."""
     try:
         state = await node.state()

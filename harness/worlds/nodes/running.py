@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -117,7 +117,7 @@ class NodesWorld:
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._transports: WeakSet[NodeTransport] = WeakSet()
+        self._transports = WeakKeyDictionary[NodeTransport, None]()
         self._noticing = asyncio.Lock()
         self._noticed = 0.0
         self._injections = 0
@@ -192,7 +192,7 @@ class NodesWorld:
                         self.now_ns,
                         lambda: self.seed,
                     )
-                    for each in select_mechanisms(self._families)
+                    for each in self._select_mechanisms(self._families)
                 ]
                 for each in self._mechanisms:
                     await each.set_up()
@@ -218,6 +218,9 @@ class NodesWorld:
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
+
+    def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
+        return select_mechanisms(families)
 
     async def _make_node(self, name: str, program: Program) -> None:
         for tree in program.trees.values():
@@ -394,7 +397,7 @@ class NodesWorld:
         """Returns a new connection to the node."""
         assert node in self.nodes, node
         transport = NodeTransport(lambda: self._nodes[node].endpoint)
-        self._transports.add(transport)
+        self._transports[transport] = None
         return transport
 
     async def scrape(self, node: str) -> bytes | None:
@@ -419,6 +422,9 @@ class NodesWorld:
         """
         if not self._injections:
             await self._notice_restarts()
+        return await self._observe()
+
+    async def _observe(self) -> ClusterState:
         return await observe(self._nodes, self._mechanisms)
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:

@@ -46,12 +46,16 @@ class RealWorld(World):
         """Whether sunder decides which program each node runs, so that it can change the program."""
         return not self.finds_running_nodes(database)
 
+    def _find_running_world(self) -> type[NodesWorld]:
+        from sunder.harness.worlds.nodes.running import NodesWorld
+
+        return NodesWorld
+
     def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
         from sunder.harness.worlds.nodes.collection import Collection
         from sunder.harness.worlds.nodes.forked_clients import fork_clients
         from sunder.harness.worlds.nodes.programs import Programs
-        from sunder.harness.worlds.nodes.running import NodesWorld
 
         test, database = cluster.test, cluster.database
         programs = Programs(cluster, self, database)
@@ -75,7 +79,7 @@ class RealWorld(World):
         collection = Collection(
             Diagnostics.of(database).collect, folder / run_files.COLLECTED, stops_nodes=not must_continue
         )
-        world = NodesWorld(
+        world = self._find_running_world()(
             test.nodes,
             programs.build,
             provider,

@@ -11,7 +11,7 @@ from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis
+from sunder.harness.core.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.client_processes import ProcessClient
@@ -52,6 +52,9 @@ class Emulator(ContainerWorld):
         if problem := system_problem():
             raise UsageError(problem)
         return record_in_emulated_machine(test, folder, progress)
+
+    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
+        raise UsageError("the emulated machine runs the same containers as Docker: leave out --world")
 
     @classmethod
     def why_unavailable(cls) -> str:

@@ -247,6 +247,14 @@ def test_the_convergence_time_is_measured_in_containers(seconds: float) -> None:
     assert_bounds(result, seconds, 0.05)
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("seconds", [0.2, 2, 8])
+def test_the_convergence_time_is_measured_in_lockstep(seconds: float) -> None:
+    result = run(Late(seconds=seconds), TWO_KILLS, world=sunder.Lockstep(nodes=3), time_seconds=4.001)
+    print(list_times(result))
+    assert_bounds(result, seconds, 0.05)
+
+
 # Keys that last, and keys that retire
 
 

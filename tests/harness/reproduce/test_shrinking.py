@@ -253,7 +253,7 @@ def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None
         failure=("c", "k", said),
         failures="failures",
         arguments="",
-        **dict.fromkeys(("rate", "imports", "marker"), ""),
+        **dict.fromkeys(("rate", "inputs"), ""),
     )
     kinds = [type(node).__name__ for node in ast.parse(text.encode()).body]
     assert kinds == ["Expr", "ImportFrom", "Assign", "FunctionDef"]

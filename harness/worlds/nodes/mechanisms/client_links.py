@@ -19,6 +19,7 @@ class ClientLinks(Firewall):
     families = ("client",)
     table, chain = "filter", CHAIN
     probe = create_chain(table, chain)
+    mechanism = f"iptables chain {CHAIN} in each node's INPUT"
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -49,10 +50,9 @@ class ClientLinks(Firewall):
         if not cuts:
             self._unreached = tuple([node.name for node in nodes if await _drops_clients(node)])
         verified = all(after.values()) and not all(before.values()) if cuts else not self._unreached
-        mechanism = f"iptables chain {CHAIN} in each node's INPUT"
         return Evidence(
             verified,
-            mechanism,
+            self.mechanism,
             injected_ns,
             self.now_ns(),
             _describe_problems(before),

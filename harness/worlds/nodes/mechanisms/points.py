@@ -63,7 +63,7 @@ class Points(Mechanism):
     async def set_up(self) -> None:
         await super().set_up()
         if self.supported["point"].mechanism:
-            await concurrently(agent.ensure_running() for agent in self._agents.values())
+            await concurrently(map(self._start_agent, self.nodes.values()))
 
     async def strike(self, fault: PointFault, crash: Callable[[], Awaitable[Evidence]]) -> Evidence:
         """Waits until a thread reaches a point, and holds it. If the fault ends the process, then calls `crash`.
@@ -123,7 +123,7 @@ class Points(Mechanism):
         if restarts:
             await node.kill()
             await node.launch()
-        await self._agents[node.name].ensure_running()
+        await self._start_agent(node)
         await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
 
     async def _learn(self, node: RunningNode) -> None:
@@ -170,6 +170,9 @@ class Points(Mechanism):
         if not fault.point:  # functions that did not run while learning still had their breakpoints
             catalog.add_round({name: owner for name, owner in passed.items() if name not in catalog.seen})
         return seen
+
+    async def _start_agent(self, node: RunningNode) -> None:
+        await self._agents[node.name].ensure_running()
 
     async def _ask(self, node: RunningNode, do: str, **details: object) -> dict[str, Any]:
         return await self._agents[node.name].ask(do=do, **details)

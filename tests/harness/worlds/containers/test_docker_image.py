@@ -35,7 +35,7 @@ def test_the_reason_of_a_failed_download_is_reported(tmp_path: Path, monkeypatch
     maven.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     with pytest.raises(NoImage, match=r"could not download a:b:1: no such artifact$"):
-        image._fetch_jars(["a:b:1"], tmp_path)
+        image.fetch_jars(["a:b:1"], tmp_path)
 
 
 @pytest.mark.docker

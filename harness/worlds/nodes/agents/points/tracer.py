@@ -72,6 +72,14 @@ class Process:
         self.code = Code(pid, _programs[key])
 
 
+def match_any(patterns: list[str]) -> Callable[[str], bool]:
+    """Returns a function that says whether a point matches one of these patterns, in which `*` stands for any text."""
+    names = {*patterns}
+    # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
+    loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
+    return lambda point: point in names or any(fnmatchcase(point, each) for each in loose)
+
+
 class Tracer:
     """Follows the threads from `attach` until `leave`. Call `step` until `is_idle`."""
 
@@ -132,11 +140,8 @@ class Tracer:
         self._watch(lambda name: True, follows_calls=True)
 
     def arm(self, patterns: list[str]) -> None:
-        """Holds the first thread that reaches one of these points. In a pattern, `*` stands for any text."""
-        names = {*patterns}
-        # Unlike a plain `.*` for each star, `fnmatch` stays fast if a pattern has many stars.
-        loose = ["*".join(map(glob.escape, each.split("*"))) for each in patterns if "*" in each]
-        self._is_armed = lambda point: point in names or any(fnmatchcase(point, each) for each in loose)
+        """Holds the first thread that reaches one of these points."""
+        self._is_armed = match_any(patterns)
         self._watch(self._is_armed, follows_calls=any(map(may_name_call, patterns)))
 
     def _watch(self, breaks_at: Callable[[str], object], *, follows_calls: bool) -> None:

@@ -1,0 +1,39 @@
+"""Lockstep: runs unmodified Linux programs in simulated time, so that the same seed gives the same run.
+
+Theory of operation
+
+A supervisor runs all threads of all nodes under ptrace, one at a time. A thread runs until its next system call that
+could affect another thread. Then the seed chooses who continues. When all threads wait, the clock jumps to the next
+timer. So no two threads ever race, and nothing depends on the real clock.
+
+The real kernel still does most of the work: memory, files, pipes, signals, processes. It is deterministic as long as
+only one thread runs and no call blocks. The supervisor models the rest: waiting, time, random numbers, the network,
+and whatever would show the host. One table says how each system call is treated (supervisor/syscalls.py).
+
+sunder itself runs inside too, as the controller, with the user's hooks and drivers. It records the history, and asks
+the supervisor for faults. The history is judged outside.
+
+    world        `sunder.Lockstep`: what it can run, and what it refuses
+    roots        the files of the nodes: this machine, Debian packages, images
+    outside      starts the supervisor, and takes the recorded run
+    supervisor/  the simulated kernel
+    controller/  sunder inside: nodes and faults, as requests to the supervisor
+    difference   the command that compares two runs
+
+Weak spots
+
+* Computing takes no simulated time. Timeouts that expire during long work appear only through stalls and pauses.
+* A thread that waits in a loop must make a system call, or repeat its state exactly. A loop that counts ends the run.
+* A race between two plain instructions is found only within some thousand instructions after a system call.
+* A seed belongs to one version of all files that the run reads. The run folder has their hashes.
+* A driver that orders its objects by address may act differently if the controller's environment differs.
+* Without a trap for `cpuid`, programs see the real processor. `rdrand` never traps: it is only hidden.
+* `cpuid` and `rdtsc` trap as SIGSEGV. In a thread that blocks this signal, the kernel then removes its handler.
+* An unreadable sector does not affect a mapped file, and no permissions are checked.
+"""
+
+PROVIDES = {
+    "world": {"lockstep": "world:Lockstep"},
+    "command": {"first-difference": "difference:first_difference"},
+    "name": {"Lockstep": "world:Lockstep"},
+}

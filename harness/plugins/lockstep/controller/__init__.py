@@ -1,0 +1,1 @@
+"""sunder inside lockstep. It drives the nodes as it drives containers, but asks the supervisor instead of a shell."""

@@ -1,0 +1,246 @@
+"""A node in lockstep. The supervisor knows its processes, its files and its output, so no shell has to look for them."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import shlex
+import tarfile
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import PurePosixPath
+from typing import IO
+
+from msgspec.structs import replace
+
+from sunder.harness.common import limits
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.core.world import Output, Reply, State, Written
+from sunder.harness.plugins.lockstep.controller.requests import ask
+from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
+from sunder.harness.worlds.nodes.listener import Listener, Server
+from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles
+from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, EXIT, RunningNode, reason_in
+from sunder.harness.worlds.nodes.program import FOLDER, SDK_OUTPUT, VERSION, Program
+from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
+from sunder.harness.worlds.processes import Signal
+
+RECENT_NS = 1_000_000_000
+NO_DATA = (ASSERTIONS, "/var/log", "/dev")
+
+Pieces = Sequence[tuple[int, bytes]]
+
+
+async def run_command(node: str, command: Command, limit_s: float) -> Reply:
+    """Runs a command on a node. Raises RemoteBroken if it does not end in time."""
+    job, _ = ask("start", node, command, False, False)
+    try:
+        status, output = await limits.in_thread(limit_s, ask, "wait", job)
+    except (TimeoutError, asyncio.CancelledError) as problem:
+        ask("cancel", job)
+        if isinstance(problem, TimeoutError):
+            raise RemoteBroken(f"a command on {node} took more than {limit_s:g} s") from None
+        raise
+    return Reply(status, output.decode(errors="replace"))
+
+
+def split_lines(pieces: Pieces) -> tuple[list[bytes], list[int]]:
+    """Returns the lines of some output, and the time at which each was complete.
+
+    >>> split_lines([(1, b"a\\nb"), (2, b"c\\n"), (3, b"d")])
+    ([b'a', b'bc', b'd'], [1, 2, 3])
+    """
+    lines, times, rest = list[bytes](), list[int](), b""
+    for at_ns, piece in pieces:
+        *whole, rest = (rest + piece).replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
+        lines += whole
+        times += [at_ns] * len(whole)
+    return ([*lines, rest], [*times, pieces[-1][0]]) if rest else (lines, times)
+
+
+class _Shell(Remote):
+    """Starts a new shell for each command."""
+
+    def __init__(self, node: str, usual: Command) -> None:
+        super().__init__(node)
+        self._usual = usual
+
+    async def run(self, command: str, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> Reply:
+        assert not content, "files are written by `SimulatedNode.write`"
+        return await run_command(self.called, replace(self._usual, words=("bash", "-c", command)), timeout_s)
+
+
+class _Listener(Listener):
+    async def _find(self) -> Server | None:
+        found = ask("find_server", self._remote.called, self._port)
+        return found and Server(0, found[0], frozenset([str(found[0])]), found[1])
+
+    async def _stat(self, pid: int) -> list[str]:
+        return ["0"] * 20 if ask("has_process", self._remote.called, pid) else []
+
+
+class _LogFiles(LogFiles):
+    def outputs(self, zero_ns: int) -> dict[str, Output]:
+        found: dict[str, tuple[list[tuple[int, bytes]], bool]] = {}
+        for path, _, is_stderr, pieces in ask("list_written", self._remote.called, True):
+            if pieces:  # a log may have been rotated, or deleted and written anew
+                found[path] = [*(found[path][0] if path in found else ()), *pieces], is_stderr
+                if sum(len(piece) for _, piece in pieces) >= BYTES_MAX:
+                    self.problem = f"{path} is larger than {BYTES_MAX // 10**6} MB"
+        outputs: dict[str, Output] = {}
+        for path, (pieces, is_stderr) in found.items():
+            lines, times = split_lines(pieces)
+            written = [Written(line, at_ns - zero_ns, at_ns - zero_ns) for line, at_ns in enumerate(times)]
+            outputs[path] = Output(b"\n".join(lines).decode(errors="replace"), written, is_stderr=is_stderr)
+        return outputs
+
+
+class SimulatedNode(RunningNode):
+    def __init__(self, name: str, address: str, program: Program, blueprint: Blueprint) -> None:
+        super().__init__(name, address, _Shell(name, blueprint.command), program)
+        self.blueprint = blueprint
+        self.log_files = _LogFiles(self.remote)
+        self.job = -1
+        """The supervisor's number for the last launch."""
+        self._version = ""
+
+    def make_command(self, words: Sequence[str], environment: dict[str, str]) -> Command:
+        usual = self.blueprint.command
+        return replace(usual, words=(*words,), environment={**usual.environment, **environment})
+
+    # The program
+
+    async def _launch(self) -> bool:
+        if await self.state() != "dead":  # the node of an image has started with its machine
+            return False
+        given, entrypoint = self.program.command, self.blueprint.entrypoint
+        if entrypoint is None:
+            words = ["bash", "-c", given] if isinstance(given, str) else given
+        else:
+            own = shlex.split(given) if isinstance(given, str) else given
+            words = [*entrypoint, *own] if own else self.blueprint.command.words
+        command = self.make_command(
+            words, {SDK_OUTPUT: f"{ASSERTIONS}/start-{self._launches}", **self.environment}
+        )
+        self.job, self.pid = ask("start", self.name, command, True, entrypoint is not None)
+        self._version = self.environment.get(VERSION, "")
+        return True
+
+    def _begin(self, began_ns: int) -> None:
+        super()._begin(began_ns)
+        self._listener = _Listener(self.remote, self.program.port)
+
+    def _record(self, ended: Sequence[tuple[str, str]], cause: str) -> None:
+        """Gives the exit of the whole program its exact time."""
+        known = len(self.exits)
+        super()._record(ended, cause)
+        if ended and ask("read_state", self.name) == "dead":
+            at_ns = max(ask("read_end_ns", self.name), self._running_ns)
+            self.exits[known:] = [
+                e if e.program else replace(e, running_ns=at_ns - 1, at_ns=at_ns) for e in self.exits[known:]
+            ]
+
+    async def state(self) -> State:
+        return ask("read_state", self.name)
+
+    async def exit(self) -> str:
+        status = ask("read_status", self.job)
+        return "" if status is None else f"exit status {status}"
+
+    async def version(self) -> str:
+        return "" if await self.state() == "dead" else self._version
+
+    async def software(self, packages: Sequence[str]) -> dict[str, str]:
+        return self.blueprint.software
+
+    async def _send(self, name: Signal) -> None:
+        ask("signal", self.name, self.job, name)
+
+    async def kill_children(self) -> None:
+        if self.job >= 0 and await self.exit() and await self.state() != "dead":
+            await self.signal("KILL")
+
+    async def pause_for(self, seconds: float) -> State:
+        await self._send("STOP")
+        try:
+            await asyncio.sleep(seconds)
+            return await self.state()
+        finally:
+            await self._send("CONT")
+
+    async def announce_run(self) -> None:
+        ask("write_file", self.name, BEGUN, b"", False)
+
+    # Commands
+
+    async def _execute(self, command: Sequence[str]) -> Reply:
+        described = self.make_command(command, self.program.environment)
+        return await run_command(self.name, described, self.program.start_seconds)
+
+    async def kill_background_commands(self) -> None:
+        ask("kill_commands", self.name)
+
+    async def keep_command(self, family: str, command: str) -> None:
+        """Does nothing, because no node outlives the run."""
+
+    # Files
+
+    async def write_files(self) -> None:
+        for path, content in self.program.files.items():
+            await self.write(path, content)
+
+    async def write(self, path: str, content: bytes) -> None:
+        try:
+            ask("write_file", self.name, os.path.join(FOLDER, path), content, not self._launches)
+        except OSError as problem:
+            raise NodeProblem(f"{path} could not be written on {self.name}: {problem.strerror}") from None
+
+    async def wipe(self) -> None:
+        await self.signal("KILL")
+        await self.kill_background_commands()
+        ask("wipe", self.name)
+
+    async def pack_files(self, pattern: PurePosixPath, archive: IO[bytes]) -> PurePosixPath:
+        top = next(each for each in pattern.parents if not {*"*?["} & {*str(each)})
+        with tarfile.open(fileobj=archive, mode="w") as tar:
+            for path in ask("list_files", self.name, str(top)):
+                entry, content = tarfile.TarInfo(path[1:]), ask("read_file", self.name, path)
+                entry.size = len(content)
+                tar.addfile(entry, io.BytesIO(content))
+        return PurePosixPath("/")
+
+    async def written_outside(self) -> list[str]:
+        spared = tuple(f"{each.rstrip('/')}/" for each in (self.program.directory, *NO_DATA))
+        since_ns = time.monotonic_ns() - RECENT_NS
+        written = ask("list_written", self.name, False)
+        return sorted(
+            {
+                path
+                for path, last_ns, _, log in written
+                if log is None and last_ns > since_ns and not path.startswith(spared)
+            }
+        )
+
+    async def log_end(self) -> str:
+        return reason_in(
+            b"".join(piece for _, piece in ask("read_log", self.name))[-20_000:].decode(errors="replace")
+        )
+
+    async def _read_log_files(self, is_dead: bool) -> None:
+        """Does nothing, because the supervisor sees each write."""
+
+    async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
+        status = ask("read_status", self.job)
+        found = {} if status is None else {EXIT: [str(status)]}
+        for path, *_ in ask("list_written", self.name, False):
+            if any(fnmatchcase(path, each) for each in patterns):
+                with suppress(FileNotFoundError):
+                    whole, newline, _ = ask("read_file", self.name, path, self._read.get(path, 0)).rpartition(
+                        b"\n"
+                    )
+                    found[path] = whole.decode(errors="replace").split("\n") if newline else []
+                    self._read[path] = self._read.get(path, 0) + len(whole + newline)
+        return found

@@ -1,0 +1,62 @@
+"""Sums up the files that a run has read. Its seed gives the same run only while they stay the same."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from importlib.util import source_from_cache
+from pathlib import Path
+
+from xxhash import xxh3_64_hexdigest
+
+import sunder
+from sunder.harness.plugins.lockstep.protocol import CONTROLLER, End
+
+PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
+JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
+IRRELEVANT = re.compile(
+    r"\.(dist|egg)-info/|/ld\.so\.cache$|\.pth$|/pyvenv\.cfg$|/__editable__|/\.git/|^/run/lockstep/"
+)
+
+
+def summarize(end: End) -> dict[str, str]:
+    """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
+    groups: dict[str, set[str]] = {}
+    for node, *file in end.inputs:
+        path, digest = _find_source(*file) if node == CONTROLLER else file
+        if not IRRELEVANT.search(path):
+            groups.setdefault(_name_group(os.path.normpath(path)), set()).add(digest)
+    found = {
+        group: xxh3_64_hexdigest("".join(sorted(each)).encode()) for group, each in sorted(groups.items())
+    }
+    return found if end.hides_processor else found | {"the processor": _read_processor()}
+
+
+def _find_source(path: str, digest: str) -> tuple[str, str]:
+    """Replaces compiled Python with its source, because the compiled file also contains a date and a path."""
+    with suppress(ValueError, OSError):
+        source = source_from_cache(path)
+        return source, xxh3_64_hexdigest(Path(source).read_bytes())
+    return path, digest
+
+
+def _name_group(path: str) -> str:
+    if package := PACKAGE.match(path):
+        return f"the Python package {package[1]}" if package[1] else package[2]
+    if java := JAVA.match(path):
+        return java[1] or f"the jars in {os.path.dirname(path)}"
+    own = Path(path).resolve().is_relative_to(Path(sunder.harness.__path__[0]).resolve().parent)
+    if (
+        own
+        and re.search(r"/(checkers|harness|history|nemeses|store|sunder|workloads)/", path)
+        and "/tests/" not in path
+    ):
+        return "sunder"
+    return str(Path(path).relative_to(Path.cwd())) if Path(path).is_relative_to(Path.cwd()) else path
+
+
+def _read_processor() -> str:
+    return xxh3_64_hexdigest(
+        str(re.findall(r"(?m)^(?:model name|flags).*", Path("/proc/cpuinfo").read_text())[:2]).encode()
+    )

@@ -1,0 +1,90 @@
+"""What sunder, the supervisor and the controller tell each other. They share one folder, with the files named here."""
+
+import msgspec
+
+REQUEST = 1000
+"""The system call with which the controller asks the supervisor (supervisor/control.py)."""
+
+CONTROLLER = "controller"
+CONTROLLER_ADDRESS = "10.0.0.254"
+
+START, END, TRACE = "start", "end", "lockstep-trace.gz"
+"""The supervisor reads the first file, and writes the others."""
+
+
+class Mount(msgspec.Struct, frozen=True):
+    """Files of this machine that a node sees at `target`. What it changes there stays in memory."""
+
+    target: str
+    sources: tuple[str, ...] = ()
+    """One file, or any number of folders. The first folder that has a name wins."""
+    shared_as: str = ""
+    """All mounts with this name see each other's changes."""
+    writes_through: bool = False
+    """Whether changes reach the only source. Only the controller gets such a mount."""
+
+
+class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    address: str
+    hostname: str = ""
+    mounts: tuple[Mount, ...]
+    """The first one is the root."""
+    links: dict[str, str] = {}
+    files: dict[str, bytes] = {}
+    data: str = ""
+    """The data directory, which starts empty."""
+    data_mb: int = 512
+    has_disk_faults: bool = False
+    logs: tuple[str, ...] = ()
+    """Patterns for the files that are logs for certain."""
+
+
+class Command(msgspec.Struct, frozen=True, kw_only=True):
+    words: tuple[str, ...]
+    environment: dict[str, str] = {}
+    folder: str = "/"
+    user: int = 0
+    group: int = 0
+
+
+class Start(msgspec.Struct, frozen=True, kw_only=True):
+    seed: int
+    preemption_share: float
+    machine: Machine
+    """The machine of the controller. The run ends when its command does."""
+    command: Command
+
+
+class End(msgspec.Struct, frozen=True, kw_only=True):
+    status: int = 0
+    """The exit status of the controller."""
+    trace: str = ""
+    """The hash of the trace."""
+    inputs: list[tuple[str, str, str]] = []
+    """The node, the path and the hash of each file from outside that a program has read."""
+    hides_processor: bool = True
+    refusal: str = ""
+    """What a node has done that lockstep cannot model, as a sentence without its period."""
+    obstacle: str = ""
+    """What this machine does not allow."""
+
+
+class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node is made of, before the database adds its own files and its command."""
+
+    mounts: tuple[Mount, ...]
+    links: dict[str, str] = {}
+    files: dict[str, bytes] = {}
+    command: Command
+    """The image's own command, with its environment. Without an image, it has no words."""
+    entrypoint: tuple[str, ...] | None = None
+    """The words that come before a command. None without an image."""
+    software: dict[str, str] = {}
+    # The rest comes from a compose file.
+    address: str = ""
+    hostname: str = ""
+    aliases: tuple[str, ...] = ()
+    conditions: dict[str, str] = {}
+    """The services that must start first, each with its condition in `depends_on`."""
+    health_check: tuple[str, ...] = ()

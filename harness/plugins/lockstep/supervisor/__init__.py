@@ -1,0 +1,17 @@
+"""The supervisor: a process that runs all threads of all nodes, one at a time. The package above explains the theory.
+
+Its files, in the order in which to read them:
+
+    linux, tracee                        call the real kernel, and hold one thread
+    clock, processor                     the time and the processor that programs see
+    scheduler                            nodes, processes and threads, and who runs next
+    syscalls, kernel                     the table of all system calls, and the parts that model them:
+      time, futexes, processes, signals
+      descriptors, polling
+      links, addresses, tcp, udp, sockets
+      files, contents, metadata, disk
+      procfs, system
+    stepper, preemption, points          run one thread until its next stop
+    output, trace                        what nodes print, and what makes two runs equal
+    sandbox, control, __main__           build the nodes, and answer the controller
+"""

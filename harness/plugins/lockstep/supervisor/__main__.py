@@ -1,0 +1,95 @@
+"""Runs the controller and its nodes in lockstep.
+
+    python -m sunder.harness.plugins.lockstep.supervisor FOLDER
+
+The folder has the files of protocol.py. The standard output has the lines that the controller tells.
+"""
+
+import gc
+import os
+import resource
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from sunder.harness.plugins.lockstep import protocol
+from sunder.harness.plugins.lockstep.protocol import CONTROLLER, End, Start
+from sunder.harness.plugins.lockstep.supervisor import linux, processor, sandbox
+from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
+from sunder.harness.plugins.lockstep.supervisor.control import Control
+from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Scheduler, Thread
+from sunder.harness.plugins.lockstep.supervisor.stepper import Stepper
+from sunder.harness.plugins.lockstep.supervisor.syscalls import build_filter, build_table
+from sunder.harness.plugins.lockstep.supervisor.trace import Trace
+from sunder.harness.plugins.lockstep.supervisor.tracee import TICK_S, Unmodelled
+
+
+def supervise(start: Start, folder: Path) -> End:
+    """Raises Obstacle if this machine does not allow a step."""
+    (workspace := folder / "workspace").mkdir()
+    sandbox.isolate(workspace)
+    (workspace / "sockets").mkdir()
+    trace = Trace(str(folder / protocol.TRACE))
+    kernel = Kernel(Scheduler(start.seed, trace), workspace.stat().st_mtime_ns)
+    machines = sandbox.Sandbox(kernel.tracer)
+    control = Control(kernel, machines)
+    table = build_table(kernel, control.request)
+    machines.filter = build_filter(table)
+    stepper = Stepper(kernel, table, start.preemption_share)
+    _tune()
+    signal.signal(signal.SIGALRM, kernel.tracer.tick)
+    signal.setitimer(signal.ITIMER_REAL, TICK_S, TICK_S)
+    control.add_node(start.machine)
+    control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
+    [controller] = control.jobs
+    try:
+        stepper.run(lambda: controller.status is not None)
+    except Unmodelled as cause:
+        return End(refusal=_explain(stepper.current, cause, kernel.scheduler.now_ns))
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+    kernel.scheduler.notice_events()
+    return End(
+        status=controller.status or 0,
+        trace=trace.close(),
+        inputs=control.hash_inputs(),
+        hides_processor=kernel.processes.hides_processor,
+    )
+
+
+def _tune() -> None:
+    """Makes stops cheap. Only one thread runs at a time, so all stay on the core on which this process is."""
+    os.sched_setaffinity(0, {int(linux.read_proc(os.getpid(), "stat").rpartition(") ")[2].split()[36])})
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    processor.trap_own_instructions()
+    gc.disable()  # descriptors must close at the same moment in each run
+
+
+def _explain(thread: Thread | None, cause: Unmodelled, now_ns: int) -> str:
+    assert thread is not None
+    program = "a program"
+    with suppress(OSError):
+        program = os.path.basename(os.readlink(f"/proc/{thread.tid}/exe"))
+        program += f" (thread {linux.read_status(thread.tid)['Name']})" * (thread.tid != thread.process.pid)
+    place = "in sunder's own process or a client" if thread.node.is_controller else f"on {thread.node.name}"
+    return f"After {max(0, now_ns - BEGIN_NS) / 1e9:.1f} simulated seconds, {program} {place} {cause}"
+
+
+def main(folder: Path) -> None:
+    linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
+    start = msgspec.msgpack.decode((folder / protocol.START).read_bytes(), type=Start)
+    try:
+        end = supervise(start, folder)
+    except sandbox.Obstacle as obstacle:
+        end = End(obstacle=str(obstacle))
+    (folder / protocol.END).write_bytes(msgspec.msgpack.encode(end))
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -1,0 +1,305 @@
+"""Answers the controller, which starts the nodes and injects all faults. Each public method of `Control` is a request."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+import stat
+import sys
+from collections import Counter
+from collections.abc import Generator
+from contextlib import suppress
+from types import GeneratorType
+from typing import Any
+
+import msgspec
+from xxhash import xxh3_64, xxh3_64_hexdigest
+
+from sunder.harness.common.wallclock import TRUE, Deviation
+from sunder.harness.plugins.lockstep.protocol import CONTROLLER, Command, Machine
+from sunder.harness.plugins.lockstep.supervisor import linux
+from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
+from sunder.harness.plugins.lockstep.supervisor.disk import Disk
+from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
+from sunder.harness.plugins.lockstep.supervisor.output import Pieces
+from sunder.harness.plugins.lockstep.supervisor.points import Points
+from sunder.harness.plugins.lockstep.supervisor.processes import list_program
+from sunder.harness.plugins.lockstep.supervisor.sandbox import INTERFACE_FD, Sandbox
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Job, Node, Thread, Wait
+from sunder.harness.plugins.lockstep.supervisor.signals import find_group
+from sunder.harness.plugins.lockstep.supervisor.tracee import Address, Long
+from sunder.harness.worlds.link_quality import Quality, Train
+from sunder.harness.worlds.nodes.listener import WRAPPERS
+from sunder.nemeses.base import Link
+from sunder.nemeses.fault import Impair
+
+
+class Control:
+    """Nodes and jobs are named by their names and numbers. An OSError is raised again in the controller."""
+
+    def __init__(self, kernel: Kernel, sandbox: Sandbox) -> None:
+        self._kernel, self._sandbox, self._scheduler = kernel, sandbox, kernel.scheduler
+        self._nodes = self._scheduler.nodes
+        self.jobs: list[Job] = []
+        self._printed: list[Pieces] = []
+        """The output of each job. All programs of a node share theirs."""
+        self._logs: dict[str, Pieces] = {}
+        self._given: list[tuple[str, str, str]] = []
+        """The files that the controller has written to nodes before their start, as in `End.inputs`."""
+        self._answers: dict[Thread, bytes] = {}
+        self._asker: Thread | None = None
+
+    def request(self, thread: Thread, address: Address, size: Long, answer: Address, room: Long) -> Blocking:
+        """The system call. Returns the size of the answer. If it did not fit, a request of size 0 fetches it."""
+        if not thread.node.is_controller:
+            return -errno.ENOSYS
+        if size:
+            name, arguments = msgspec.msgpack.decode(thread.memory.read(address, size))
+            self._asker = thread
+            try:
+                result: Any = getattr(self, name)(*arguments)
+                result = 0, ((yield from result) if isinstance(result, GeneratorType) else result)
+            except OSError as problem:
+                result = problem.errno or errno.EIO, problem.strerror
+            self._answers[thread] = msgspec.msgpack.encode(result)
+        if (length := len(self._answers[thread])) <= room:
+            thread.memory.write(answer, self._answers.pop(thread))
+        return length
+
+    # The run
+
+    def begin(self, seed: int) -> None:
+        """Makes all that follows independent of what the controller has done to load its code."""
+        assert self._scheduler.now_ns < BEGIN_NS
+        self._scheduler.now_ns = BEGIN_NS
+        self._scheduler.reseed(seed)
+        self._scheduler.trace.begin()
+        for thread in self._nodes[CONTROLLER].threads.values():
+            thread.turns = thread.polls = 0
+
+    def reseed(self, seed: int) -> None:
+        self._scheduler.reseed(seed)
+
+    def tell(self, line: bytes) -> None:
+        """Passes a line on to sunder outside."""
+        sys.stdout.buffer.write(line + b"\n")
+        sys.stdout.flush()
+
+    def hash_inputs(self) -> list[tuple[str, str, str]]:
+        """Returns `End.inputs`."""
+        found, known = [*self._given], dict[tuple[str, int, int], str]()
+        for node, paths in self._kernel.files.opened.items():
+            for path in paths:
+                with (
+                    suppress(OSError),
+                    open(linux.open_in_root(node.root, path, os.O_NONBLOCK), "rb") as file,
+                ):
+                    status = os.fstat(file.fileno())
+                    if stat.S_ISREG(status.st_mode) and status.st_mtime_ns < self._kernel.metadata.began_ns:
+                        if (key := (path, status.st_size, status.st_mtime_ns)) not in known:
+                            known[key] = _hash(file)
+                        found.append((node.name, path, known[key]))
+        return found
+
+    # Nodes and their files
+
+    def add_node(self, description: Any) -> None:
+        machine, kernel = msgspec.convert(description, Machine), self._kernel
+        node = self._nodes[machine.name] = self._sandbox.build(machine)
+        kernel.sockets.interfaces[node] = linux.copy_descriptor(node.pidfd, INTERFACE_FD)
+        kernel.outputs.named[node], self._logs[node.name] = machine.logs, []
+        if machine.has_disk_faults:
+            kernel.files.add_disk(node, Disk(self._scheduler, node, self._sandbox.find_data(node.name)))
+
+    def write_file(self, name: str, path: str, content: bytes, is_input: bool) -> None:
+        """Replaces a file, and makes its folders. It is executable, because it may be the node's program."""
+        node, (folder, file) = self._nodes[name], os.path.split(path)
+        parent = _make_folders(node, folder)
+        try:
+            with suppress(FileNotFoundError):
+                os.unlink(file, dir_fd=parent)
+            with open(
+                os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o755, dir_fd=parent), "wb"
+            ) as opened:
+                opened.write(content)
+        finally:
+            os.close(parent)
+        self._kernel.files.notice_placed(node, path)
+        if is_input:
+            self._given.append((name, path, xxh3_64_hexdigest(content)))
+
+    def read_file(self, name: str, path: str, offset: int = 0) -> bytes:
+        with open(
+            linux.open_in_root(self._nodes[name].root, path, os.O_NONBLOCK | os.O_NOFOLLOW), "rb"
+        ) as file:
+            file.seek(offset)
+            return file.read()
+
+    def list_files(self, name: str, folder: str) -> list[str]:
+        """Returns the paths of the regular files below a folder, or none if it does not exist."""
+        try:
+            top = linux.open_in_root(self._nodes[name].root, folder, os.O_DIRECTORY)
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        try:
+            return sorted(
+                os.path.normpath(f"{folder}/{below}/{file}")
+                for below, _, files, fd in os.fwalk(dir_fd=top)
+                for file in files
+                if stat.S_ISREG(os.stat(file, dir_fd=fd, follow_symlinks=False).st_mode)
+            )
+        finally:
+            os.close(top)
+
+    def read_log(self, name: str) -> Pieces:
+        self._scheduler.notice_events()
+        return self._logs[name]
+
+    def list_written(self, name: str, with_content: bool) -> list[tuple[str, int, bool, Pieces | None]]:
+        """Returns the files that a node has written: the path, the last time, whether it is stderr, and None for data."""
+        files = self._kernel.outputs.files.get(self._nodes[name], {}).values()
+        return [
+            (each.path, each.last_ns, each.is_stderr, each.pieces * with_content if each.is_log else None)
+            for each in files
+        ]
+
+    # Processes
+
+    def start(self, name: str, description: Any, is_program: bool, ends_with_first: bool) -> tuple[int, int]:
+        """Returns the number of a new job, and the id of its first process."""
+        node, command = self._nodes[name], msgspec.convert(description, Command)
+        job, printed = Job(node, is_program, ends_with_first), self._logs[name] if is_program else Pieces()
+        self.jobs.append(job)
+        self._printed.append(printed)
+        pid, status = self._sandbox.start(node, command, self._kernel.outputs.open_pipe(node, printed))
+        if status is None:
+            self._kernel.processes.adopt(pid, job, command.user, command.group)
+        else:
+            job.status = status
+        return len(self.jobs) - 1, job.first.local_id if job.first else -1
+
+    def wait(self, number: int) -> Generator[Wait, None, tuple[int, bytes]]:
+        """Returns the exit status and the output of a command, when it has ended."""
+        job = self.jobs[number]
+        assert self._asker is not None
+        job.waiters.append(self._asker)
+        while job.status is None:
+            yield Wait(interrupted=None)
+        self._scheduler.notice_events()
+        return job.status, b"".join(piece for _, piece in self._printed[number])
+
+    def cancel(self, number: int) -> None:
+        job = self.jobs[number]
+        self._kernel.processes.kill(each for each in job.node.processes if each.job is job)
+
+    def read_state(self, name: str) -> str:
+        processes = list_program(self._nodes[name])
+        return (
+            "dead" if not processes else "paused" if all(each.is_stopped for each in processes) else "running"
+        )
+
+    def read_status(self, number: int) -> int | None:
+        return self.jobs[number].status
+
+    def read_end_ns(self, name: str) -> int:
+        """Returns when a process of a node's program has last ended."""
+        return max(job.ended_ns for job in self.jobs if job.node.name == name and job.is_program)
+
+    def has_process(self, name: str, local_id: int) -> bool:
+        return local_id in self._nodes[name].threads
+
+    def find_server(self, name: str, port: int) -> tuple[int, bool] | None:
+        """Returns the process that listens on a port, and whether a shell or a similar wrapper has started it."""
+        node = self._nodes[name]
+        if (server := self._kernel.sockets.servers.get((node, port))) is None or not server.threads:
+            return None
+        parent_id = int(linux.read_status(server.pid)["PPid"])
+        parents = [linux.read_status(each.pid)["Name"] for each in node.processes if each.pid == parent_id]
+        return server.local_id, not WRAPPERS.isdisjoint(parents)
+
+    def signal(self, name: str, number: int, signal_name: str) -> None:
+        """Sends a signal to a node's program. Only its first process and that one's group get SIGTERM."""
+        node, job = self._nodes[name], self.jobs[number]
+        targets = list_program(node)
+        if signal_name == "TERM" and job.first in targets:
+            assert job.first is not None
+            group, servers = find_group(job.first), self._kernel.sockets.servers.values()
+            others = [each for each in targets if find_group(each) == group or each in servers]
+            targets = [job.first] if job.ends_with_first else others
+        self._scheduler.trace.add(self._scheduler.now_ns, name, f"gets SIG{signal_name}")
+        self._kernel.signals.send(targets, signal.Signals[f"SIG{signal_name}"])
+
+    def kill_commands(self, name: str) -> None:
+        self._kernel.processes.kill(each for each in self._nodes[name].processes if not each.job.is_program)
+
+    # Faults
+
+    def partition(self, links: list[Any], rejects: bool) -> int:
+        """Cuts these links, and heals all others. Returns how many packets the previous partition has stopped."""
+        own = self._kernel.sockets.links
+        stopped, own.stopped = own.stopped, 0
+        own.cut, own.rejects = frozenset((a, b) for a, b in links), rejects
+        self._kernel.sockets.connections.notice_cut()
+        return stopped
+
+    def cut_off_clients(self, names: list[str]) -> None:
+        self._kernel.sockets.links.cut_for_clients = frozenset((CONTROLLER, name) for name in names)
+        self._kernel.sockets.connections.notice_cut()
+
+    def impair(self, fault: Any) -> Counter[str]:
+        return self._kernel.sockets.links.impair(msgspec.convert(fault, Impair | None))
+
+    def measure_links(self, names: list[str], train: Any) -> list[tuple[Link, Quality]]:
+        return [*self._kernel.sockets.links.measure(names, Train(*train)).items()]
+
+    def reset_connections(self, links: list[Any]) -> int:
+        return self._kernel.sockets.connections.reset({each for a, b in links for each in ((a, b), (b, a))})
+
+    def set_clock(self, name: str, deviation: Any) -> None:
+        node, new = self._nodes[name], msgspec.convert(deviation, Deviation)
+        node.clock.deviation = TRUE if new == TRUE else new
+        self._scheduler.wake_all(node)  # some threads wait until the wall clock shows a time
+
+    def read_clock(self, name: str) -> Deviation:
+        return self._nodes[name].clock.deviation
+
+    def ask_disk(self, name: str, request: dict[str, Any]) -> dict[str, Any]:
+        return self._kernel.files.disks[self._nodes[name]].answer(request)
+
+    def wipe(self, name: str) -> None:
+        if self._nodes[name] in self._kernel.files.disks:
+            self.ask_disk(name, {"do": "put-back", "wiped": True})
+        else:
+            for entry in os.scandir(self._sandbox.find_data(name)):
+                shutil.rmtree(entry) if entry.is_dir(follow_symlinks=False) else os.unlink(entry)
+
+    def ask_points(self, name: str, request: dict[str, Any]) -> dict[str, Any]:
+        node, watched = self._nodes[name], self._kernel.points
+        if request["do"] == "attach":
+            if node in watched:
+                watched[node].answer({"do": "leave"})
+            watched[node] = Points(self._scheduler, node, request["directory"])
+        if node not in watched:
+            return {"seen": {}}
+        return (watched.pop(node) if request["do"] == "leave" else watched[node]).answer(request)
+
+
+def _make_folders(node: Node, path: str) -> int:
+    """Opens a folder of a node. Makes it first if it is missing."""
+    with suppress(FileNotFoundError):
+        return linux.open_in_root(node.root, path, os.O_PATH | os.O_DIRECTORY)
+    parent = _make_folders(node, os.path.dirname(path))
+    try:
+        os.mkdir(os.path.basename(path), dir_fd=parent)
+    finally:
+        os.close(parent)
+    return linux.open_in_root(node.root, path, os.O_PATH | os.O_DIRECTORY)
+
+
+def _hash(file: Any) -> str:
+    found = xxh3_64()
+    while content := file.read(1 << 20):
+        found.update(content)
+    return found.hexdigest()

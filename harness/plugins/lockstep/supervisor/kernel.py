@@ -1,0 +1,49 @@
+"""Puts the parts of the simulated kernel together."""
+
+from sunder.harness.plugins.lockstep.supervisor.contents import RegularFiles
+from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptors
+from sunder.harness.plugins.lockstep.supervisor.files import Files
+from sunder.harness.plugins.lockstep.supervisor.futexes import Futexes
+from sunder.harness.plugins.lockstep.supervisor.metadata import Metadata
+from sunder.harness.plugins.lockstep.supervisor.output import Outputs
+from sunder.harness.plugins.lockstep.supervisor.points import Points
+from sunder.harness.plugins.lockstep.supervisor.polling import Polling
+from sunder.harness.plugins.lockstep.supervisor.processes import Processes
+from sunder.harness.plugins.lockstep.supervisor.procfs import ProcFiles
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Node, Process, Scheduler
+from sunder.harness.plugins.lockstep.supervisor.signals import Signals
+from sunder.harness.plugins.lockstep.supervisor.sockets import Sockets
+from sunder.harness.plugins.lockstep.supervisor.system import System
+from sunder.harness.plugins.lockstep.supervisor.time import Time
+from sunder.harness.plugins.lockstep.supervisor.tracee import Tracer
+
+
+class Kernel:
+    def __init__(self, scheduler: Scheduler, began_ns: int) -> None:
+        """`began_ns` is as for `Metadata`."""
+        self.scheduler = scheduler
+        self.tracer = Tracer()
+        self.time = Time(scheduler)
+        self.system = System(scheduler)
+        self.futexes = Futexes(scheduler, self.time)
+        self.metadata = Metadata(scheduler, began_ns)
+        self.outputs = Outputs(scheduler)
+        regular = RegularFiles(scheduler, self.metadata, self.outputs)
+        self.descriptors = Descriptors(scheduler, regular)
+        self.sockets = Sockets(scheduler, self.descriptors)
+        self.files = Files(self.descriptors, regular, self.metadata, ProcFiles(scheduler, self.sockets.ports))
+        self.processes = Processes(scheduler, self.futexes, self.files, self.tracer)
+        self.polling = Polling(scheduler, self.descriptors)
+        self.signals = Signals(scheduler, self.time, self.processes, self.descriptors)
+        self.points: dict[Node, Points] = {}
+        """The nodes in which a fault waits for a point."""
+        self.processes.on_program.append(self._tell_points_of_program)
+        self.processes.on_end.append(self._tell_points_of_end)
+
+    def _tell_points_of_program(self, process: Process) -> None:
+        if points := self.points.get(process.node):
+            points.notice_program(process)
+
+    def _tell_points_of_end(self, process: Process) -> None:
+        if points := self.points.get(process.node):
+            points.notice_end(process)

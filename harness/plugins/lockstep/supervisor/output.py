@@ -1,0 +1,78 @@
+"""Collects what nodes print, and what they write to log files, with the exact time of each line."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+
+from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+from sunder.harness.worlds.nodes.log_files import BYTES_MAX, HEAD_BYTES, is_log
+
+Pieces = list[tuple[int, bytes]]
+"""What was written, each piece with its time."""
+
+
+@dataclass(eq=False)
+class WrittenFile:
+    path: str
+    is_log: bool
+    is_stderr: bool = False
+    pieces: Pieces = field(default_factory=Pieces)
+    """All of a log. Of any other file, only the beginning."""
+    size: int = 0
+    last_ns: int = 0
+
+
+class Outputs:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self.named: dict[Node, Sequence[str]] = {}
+        """Patterns for the files that are logs for certain."""
+        self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
+
+    def open_pipe(self, node: Node, pieces: Pieces) -> int:
+        """Returns a file descriptor whose bytes are added to `pieces`. What the controller prints is passed on."""
+        scheduler, (reader, writer) = self._scheduler, os.pipe()
+
+        def keep(content: bytes) -> None:
+            scheduler.trace.add_bytes(scheduler.now_ns, node.name, "prints", content)
+            pieces.append((scheduler.now_ns, content))
+
+        os.set_blocking(reader, False)
+        scheduler.watch(reader, lambda _: self._drain(reader, _pass_on if node.is_controller else keep))
+        return writer
+
+    def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
+        files = self.files.setdefault(thread.node, {})
+        if (file := files.get(descriptor.key)) is None:
+            path = descriptor.path
+            is_named = any(fnmatchcase(path, each) for each in self.named.get(thread.node, ()))
+            file = files[descriptor.key] = WrittenFile(path, is_named)
+        if thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program:
+            file.is_log = file.is_stderr = True
+        if file.size < (BYTES_MAX if file.is_log else HEAD_BYTES):
+            file.pieces.append((self._scheduler.now_ns, content))
+            if not file.is_log:
+                head = b"".join(piece[:HEAD_BYTES] for _, piece in file.pieces)
+                file.is_log = is_log(file.path, head.decode(errors="replace"))
+        file.size, file.last_ns = file.size + len(content), self._scheduler.now_ns
+        if file.size >= HEAD_BYTES and not file.is_log:
+            file.pieces.clear()
+
+    def _drain(self, reader: int, keep: Callable[[bytes], None]) -> None:
+        try:
+            while content := os.read(reader, 1 << 16):
+                keep(content)
+        except BlockingIOError:
+            return
+        self._scheduler.unwatch(reader)
+        os.close(reader)
+
+
+def _pass_on(content: bytes) -> None:
+    sys.stderr.buffer.write(content)
+    sys.stderr.flush()

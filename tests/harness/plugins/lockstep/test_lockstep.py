@@ -1,0 +1,269 @@
+"""`--world lockstep`, as a user meets it."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from commands import ROOT, environment, python, run_tests
+from containers import needs_compose, node_image
+from waiting import wait_for
+
+from sunder.harness.common import exits
+from sunder.harness.plugins.lockstep.protocol import TRACE
+from sunder.history.journal import read_journal
+
+pytestmark = pytest.mark.slow
+
+RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
+POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
+
+
+def sunder(words: str, at: Path, code: int = 0, **variables: str) -> str:
+    done = python("-m", "sunder", *shlex.split(words), at=at, COLUMNS="500", **variables)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def read_run(place: Path) -> dict[str, object]:
+    folder = place / "runs/latest"
+    logs = {each.name: each.read_text() for each in folder.glob("nodes/*")}
+    history = gzip.decompress((folder / "history.jsonl.gz").read_bytes())
+    return {
+        "history": history,
+        "trace": json.loads((folder / "environment.json").read_text())["trace"],
+        **logs,
+    }
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    shutil.copy(Path(__file__).with_name("tiny_store.py"), tmp_path)
+    return tmp_path
+
+
+@pytest.fixture(scope="module")
+def failure(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
+    """A folder with a run that has lost a write for lack of an fsync, and what the run has printed."""
+    place = tmp_path_factory.mktemp("failure")
+    shutil.copy(Path(__file__).with_name("tiny_store.py"), place)
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    return place, sunder(f"{RUN} --time 1s --faults faults.yaml --option syncs=false", place, 1)
+
+
+@pytest.fixture
+def failed(failure: tuple[Path, str], tmp_path: Path) -> Path:
+    return Path(shutil.copytree(failure[0], tmp_path / "copy", symlinks=True))
+
+
+def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(place: Path) -> None:
+    faults = "partition,kill,stop,pause,throttle,clock,network,power,slow-disk,client"
+    words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
+    for padding in ("", "x" * 3000):
+        printed = sunder(words, place, PADDING=padding)
+        runs.append(read_run(place))
+        (place / f"other{len(padding)}.py").touch()
+    assert runs[0] == runs[1] and "the store is ready" in str(runs[0]["n1.log"])
+    assert (
+        "all times are simulated" in printed
+        and "all times are simulated" in (place / "runs/latest/report.html").read_text()
+    )
+
+
+def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
+    _, printed = failure
+    assert "Lost write" in printed and "a second run gave the same history, byte for byte" in printed
+    [confirm] = [line for line in printed.splitlines() if line.startswith("confirm")]
+    assert confirm.endswith("--plugin tiny_store.py --world docker --times 3")
+
+
+def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    assert "1 of 1 planned faults injected" in sunder(f"{RUN} --time 3s --faults faults.yaml", place)
+
+
+def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> None:
+    (place / "faults.yaml").write_text(
+        "- {at: 0.2s, fault: kill-at-point, nodes: n1, point: before sync log, for: 0.3s}\n"
+        "- {at: 1s, fault: kill-at-point, nodes: n2, point: log the store *, starting: true, for: 0.3s}"
+    )
+    sunder(f"{RUN} --time 2s --faults faults.yaml", place)
+    history = str(read_run(place)["history"])
+    assert (
+        "killed before `sync log`" in history
+        and "killed at the log line `the store is ready` while starting" in history
+    )
+
+
+def test_a_new_database_can_be_tried(place: Path) -> None:
+    printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
+    assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
+
+
+def test_a_replay_is_exact(failed: Path) -> None:
+    assert "REPRODUCED  byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", failed)
+
+
+def test_after_a_fix_a_replay_names_the_changed_file_and_tries_several_seeds(failed: Path) -> None:
+    file = failed / "tiny_store.py"
+    file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    printed = sunder("replay runs/latest --plugin tiny_store.py", failed, 1)
+    assert "its seed gives another run: /run/sunder/server.py, tiny_store.py" in printed
+    assert "NOT REPRODUCED  0 of 5" in printed
+
+
+@pytest.mark.nightly
+def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> None:
+    assert "SHRUNK" in sunder("shrink runs/latest --plugin tiny_store.py --emit test_loss.py", failed)
+    assert "Lost write" in run_tests("test_loss.py", at=failed).stdout
+    file = failed / "tiny_store.py"
+    file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    fixed = run_tests("-s", "test_loss.py", at=failed)
+    assert "with 5 seeds" in " ".join(fixed.stderr.split()) and "1 passed" in fixed.stdout, fixed.stdout
+
+
+@pytest.mark.nightly
+def test_branches_share_their_beginning(failed: Path) -> None:
+    first = read_journal(failed / "runs/latest/history.jsonl.gz").events
+    known = {*failed.glob("runs/*/*/history.jsonl.gz")}
+    sunder("replay runs/latest --plugin tiny_store.py --until 0.9s --branches 2", failed, 1)
+    branches = [
+        read_journal(each).events
+        for each in {*failed.glob("runs/*/*/history.jsonl.gz")} - known
+        if "latest" not in each.parts
+    ]
+    shared = sum(each.time < 850_000_000 for each in first)
+    assert len(branches) == 2 and branches[0] != branches[1]
+    assert all(each[:shared] == first[:shared] for each in branches)
+
+
+@pytest.mark.nightly
+def test_a_campaign_finds_and_shrinks_a_failure(place: Path) -> None:
+    settings = "{world: lockstep, nodes: 2, time: 1s, rate: 20, concurrency: 2, keys: 4, faults: [FAULT]}"
+    (place / "night.yaml").write_text(
+        f"systems: tiny\nseeds: 2\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
+    )
+    printed = sunder("campaign night.yaml --plugin tiny_store.py --workers 2", place, 1)
+    [replay] = [
+        line.strip().removeprefix("sunder ") for line in printed.splitlines() if "sunder replay" in line
+    ]
+    assert (
+        "Lost write" in printed
+        and len(json.loads(python("-m", "sunder", *replay.split(), "--dry-run", at=place).stdout)["ops"]) <= 3
+    )
+
+
+def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) -> None:
+    (place / "test_own.py").write_text(
+        "import sunder, tiny_store\n"
+        "class Own(tiny_store.Tiny):\n"
+        "    client = tiny_store.Client\n"
+        "def test_it(sunder_run):\n"
+        "    world, workload = sunder.Lockstep(nodes=1), sunder.workloads.REGISTER\n"
+        "    sunder_run(sunder.Test(database=Own(), world=world, workload=workload, time_seconds=1, rate=50, keys=2))\n"
+    )
+    done = python("-m", "pytest", "-q", "-p", "no:cacheprovider", "test_own.py", at=place)
+    assert "1 passed" in done.stdout, done.stdout
+
+
+def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
+    words = "first-difference runs/latest --plugin tiny_store.py --times 1"
+    assert "All 2 runs were equal" in sunder(words, failed)
+    trace = next(failed.glob("runs/*/*Z-1")) / TRACE
+    trace.write_bytes(gzip.compress(b"2000000000000 n9 sends to n1\n"))
+    printed = sunder(words, failed, exits.HARNESS_ERROR)
+    assert "differ in step 1." in printed and "first   0.000000  n9 sends to n1" in printed
+
+
+def test_a_node_reaches_neither_the_network_nor_the_files_of_this_machine(place: Path) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as outside,
+        socket.create_server(str(place / "socket"), family=socket.AF_UNIX),
+    ):
+        script = f"""
+            for each in 127.0.0.1/{outside.getsockname()[1]} 192.0.2.1/80; do (: </dev/tcp/$each) 2>&1 | tail -1; done
+            python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect("{place}/socket")' 2>&1 | tail -1
+            rm {place}/tiny_store.py; touch {place}/new {ROOT}/new /usr/new /proc/1/root/new; mount -t tmpfs none /mnt; kill -9 -1
+            (: >>//proc/sys/kernel/core_pattern) || chmod 666 /dev/null
+        """
+        (place / "escape.sh").write_text(script)
+        sunder(f"{RUN} --time 1s --nemesis none --option 'before=. {place}/escape.sh'", place)
+    log = (place / "runs/latest/nodes/n1.log").read_text()
+    assert (
+        log.count("Connection refused") == 2
+        and "Network is unreachable" in log
+        and "Read-only file system" in log
+    )
+    assert (place / "tiny_store.py").exists() and not any(
+        Path(each, "new").exists() for each in (place, ROOT, "/usr", "/")
+    )
+
+
+def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> None:
+    (place / "call.py").write_text("import ctypes; ctypes.CDLL(None).syscall(321)")
+    last = sunder(
+        f"{RUN} --nodes 1 --nemesis kill --option 'before=python3 {place}/call.py'", place, exits.USAGE
+    ).splitlines()[-1]
+    assert (
+        "on n1 makes system call 321, which lockstep cannot model: use --world docker, or --world vm" in last
+    )
+
+
+@pytest.mark.parametrize("limit", ["--latency-max 1s", "--memory-max 1GB"])
+def test_limits_are_refused(place: Path, limit: str) -> None:
+    assert "use --world docker" in sunder(f"{RUN} {limit}", place, exits.USAGE)
+
+
+def list_processes(mark: str) -> Iterator[str]:
+    for each in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            if mark in (words := each.read_text()):
+                yield words
+        except OSError:
+            continue
+
+
+def test_no_process_outlives_a_killed_sunder(place: Path) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "sunder",
+        *shlex.split(f"{RUN} --time 1h --option 'before=(exec -a {place}/mark sleep 9999) & :'"),
+    ]
+    with subprocess.Popen(
+        command, cwd=place, env=environment(TMPDIR=str(place)), stderr=subprocess.DEVNULL
+    ) as run:
+        wait_for(lambda: any(each.startswith(f"{place}/mark") for each in list_processes(str(place))))
+        run.send_signal(signal.SIGKILL)
+    wait_for(lambda: not any(list_processes(str(place))))
+
+
+def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
+    assert "user namespaces, overlays and ptrace work" in sunder("doctor --world lockstep", tmp_path)
+    forbidden = (
+        f"echo 0 >/proc/sys/user/max_user_namespaces; exec {sys.executable} -m sunder doctor --world lockstep"
+    )
+    printed = subprocess.check_output(
+        ["unshare", "-r", "sh", "-c", forbidden], env=environment(COLUMNS="500"), text=True
+    )
+    assert (
+        "cannot create user namespaces" in printed
+        and "sudo sysctl -w user.max_user_namespaces=10000" in printed
+    )
+
+
+@pytest.mark.docker
+@needs_compose
+def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
+    place = Path(shutil.copytree(ROOT / "examples/lost-update", tmp_path / "example"))
+    words = "run --client client.py --compose compose.yaml --world lockstep --nemesis none --time 2s --rate 50 --keys 1 --seed 1"
+    assert "Counter too low" in sunder(words, place, 1, PYTHON=node_image())

@@ -1,0 +1,46 @@
+"""Runs any program in lockstep, in the place of the controller."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from commands import ROOT
+
+from sunder.harness.common import scratch
+from sunder.harness.plugins.lockstep import launch, roots
+from sunder.harness.plugins.lockstep.protocol import (
+    CONTROLLER,
+    CONTROLLER_ADDRESS,
+    Command,
+    End,
+    Machine,
+    Mount,
+    Start,
+)
+
+
+def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
+    """What the program prints goes to the standard error of this process."""
+    mounts, links = roots.mount_machine([ROOT, *map(Path, (sys.prefix, sys.base_prefix, *sys.path))])
+    mounts += [Mount(str(each.parent), (str(each.parent),)) for each in words[:1] if isinstance(each, Path)]
+    mounts += [Mount(cache, (cache,))] if (cache := sys.pycache_prefix) and os.path.isdir(cache) else []
+    environment = {
+        "PATH": os.defpath,
+        "PYTHONPATH": str(ROOT),
+        "PYTHONPYCACHEPREFIX": cache or "",
+        **variables,
+    }
+    start = Start(
+        seed=seed,
+        preemption_share=0,
+        machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
+        command=Command(words=(*map(str, words),), environment=environment, folder=str(ROOT)),
+    )
+    with scratch.folder("lockstep") as folder:
+        end = launch.supervise(start, folder, print)
+    if end.obstacle:
+        pytest.fail(f"lockstep cannot {end.obstacle} here: run `sunder doctor --world lockstep`")
+    return end
