@@ -73,6 +73,7 @@ class Processes:
         process = parent.process if flags & linux.CLONE_THREAD else self._add_process(tid, parent.process.job)
         child = self._add_thread(tid, process)
         child.users, child.groups = parent.users, parent.groups
+        child.supplementary_groups = parent.supplementary_groups
         child.exit_futex = registers[R10] if flags & linux.CLONE_CHILD_CLEARTID else 0
         self._scheduler.add(child)
         if process is not parent.process:

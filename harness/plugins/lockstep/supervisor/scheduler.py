@@ -139,6 +139,7 @@ class Thread(Tracee):
         self.groups: tuple[int, int, int] = (0, 0, 0)
         self.users: tuple[int, int, int] = (0, 0, 0)
         """The real, effective and saved ids."""
+        self.supplementary_groups: tuple[int, ...] = ()
         self.exit_futex: Address = 0
         self.deadline_ns: int | None = None
         """The end of a call that the kernel repeats."""

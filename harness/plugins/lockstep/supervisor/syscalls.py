@@ -226,7 +226,8 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         119: ("setresgid", quiet(system.setresgid)),
         122: ("setfsuid", quiet(system.geteuid)),
         123: ("setfsgid", quiet(system.getegid)),
-        **_all(quiet(_succeed), getgroups=115, setgroups=116),
+        115: ("getgroups", quiet(system.getgroups)),
+        116: ("setgroups", quiet(system.setgroups)),
         **_all(FORBIDDEN, mount=165, umount2=166, chroot=161, unshare=272, setns=308, sethostname=170, syslog=103),
         REQUEST: ("asks the supervisor", turn(request)),
     }

@@ -17,6 +17,7 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import Address, Long
 Ids = tuple[int, int, int]
 KEEP = -1
 NAME_BYTES = 65
+GROUPS_MAX = 65_536
 
 
 class System:
@@ -101,6 +102,22 @@ class System:
 
     def setresgid(self, thread: Thread, real: int, effective: int, saved: int) -> int:
         thread.groups = _replace(thread.groups, (real, effective, saved))
+        return 0
+
+    def getgroups(self, thread: Thread, room: int, result: Address) -> int:
+        groups = thread.supplementary_groups
+        if room:
+            if room < len(groups):
+                return -errno.EINVAL
+            thread.memory.pack(f"{len(groups)}I", result, *groups)
+        return len(groups)
+
+    def setgroups(self, thread: Thread, count: int, groups: Address) -> int:
+        if thread.users[1]:
+            return -errno.EPERM
+        if not 0 <= count <= GROUPS_MAX:
+            return -errno.EINVAL
+        thread.supplementary_groups = (*sorted(thread.memory.unpack(f"{count}I", groups)),) if count else ()
         return 0
 
 

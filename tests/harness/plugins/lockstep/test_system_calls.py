@@ -66,6 +66,17 @@ def test_the_seed_decides_all_that_a_program_can_find_out(capfd: pytest.CaptureF
     assert printed[0] == printed[1] != printed[2]
 
 
+def test_a_program_that_gives_up_root_keeps_its_new_user_and_groups(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    code = (
+        "import os; os.setgroups([7, 5]); os.setgid(3); os.setuid(4); os.system('id -u; id -G'); os.setuid(0)"
+    )
+    supervise(sys.executable, "-S", "-c", code)
+    user, groups, *_, error = capfd.readouterr().err.splitlines()
+    assert (user, groups) == ("4", "3 5 7") and error.startswith("PermissionError")
+
+
 def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
     subprocess.run(["cc", "-O1", "-xc", "-", "-o", tmp_path / "spin"], input=SPINNING, text=True, check=True)
     assert supervise(tmp_path / "spin").status == 7
