@@ -200,15 +200,16 @@ def test_a_planted_bug_becomes_a_test_that_only_the_mutant_fails(tmp_path: Path)
 def test_an_emitted_test_accepts_faults_that_never_had_an_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If everything was synced, a power loss has no effect that can be measured. But it still restarts a node."""
     monkeypatch.chdir(tmp_path)
     content = given(["run", "--preset", "quiet", "--time", "1s", "--seed", "1"])
-    lost = {"fault": "power-loss", "nodes": ["n1"]}
-    content["faults"] = [{"time": 10**9, "fault": lost, "order": 9_000}]
+    content["faults"] = [{"time": 10**9, "fault": {"fault": "fail-fsync", "nodes": ["n1"]}, "order": 9_000}]
     content["ops"] = []
-    with pytest.raises(AssertionError, match=r"^fault 1, a power-loss, had no effect"):
+    with pytest.raises(AssertionError, match=r"^fault 1, a fail-fsync, had no effect"):
         replay_in_test(content)
     assert not replay_in_test(content, ineffective=(1,)).failures
+    # A power loss that finds everything synced is what a mended fsync looks like, so it needs no excuse.
+    content["faults"][0]["fault"]["fault"] = "power-loss"
+    assert not replay_in_test(content).failures
 
 
 def given(command: list[str]) -> dict[str, Any]:

@@ -22,8 +22,6 @@ from sunder.harness.common import exits
 from sunder.harness.plugins.lockstep.protocol import TRACE
 from sunder.history.journal import read_journal
 
-pytestmark = pytest.mark.slow
-
 RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
 POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
 
@@ -65,6 +63,7 @@ def failed(failure: tuple[Path, str], tmp_path: Path) -> Path:
     return Path(shutil.copytree(failure[0], tmp_path / "copy", symlinks=True))
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(place: Path) -> None:
     faults = "partition,kill,stop,pause,throttle,clock,network,power,slow-disk,client"
     words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
@@ -79,6 +78,7 @@ def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(pla
     )
 
 
+@pytest.mark.slow
 def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
     _, printed = failure
     assert "Lost write" in printed and "a second run gave the same history, byte for byte" in printed
@@ -86,11 +86,13 @@ def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> No
     assert confirm.endswith("--plugin tiny_store.py --world docker --times 3")
 
 
+@pytest.mark.slow
 def test_with_the_fsync_a_power_loss_loses_nothing(place: Path) -> None:
     (place / "faults.yaml").write_text(POWER_LOSS)
     assert "1 of 1 planned faults injected" in sunder(f"{RUN} --time 3s --faults faults.yaml", place)
 
 
+@pytest.mark.slow
 def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> None:
     (place / "faults.yaml").write_text(
         "- {at: 0.2s, fault: kill-at-point, nodes: n1, point: before sync log, for: 0.3s}\n"
@@ -104,15 +106,18 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
     )
 
 
+@pytest.mark.slow
 def test_a_new_database_can_be_tried(place: Path) -> None:
     printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
     assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
 
 
+@pytest.mark.slow
 def test_a_replay_is_exact(failed: Path) -> None:
     assert "REPRODUCED  byte for byte" in sunder("replay runs/latest --plugin tiny_store.py", failed)
 
 
+@pytest.mark.slow
 def test_after_a_fix_a_replay_names_the_changed_file_and_tries_several_seeds(failed: Path) -> None:
     file = failed / "tiny_store.py"
     file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
@@ -162,6 +167,7 @@ def test_a_campaign_finds_and_shrinks_a_failure(place: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) -> None:
     (place / "test_own.py").write_text(
         "import sunder, tiny_store\n"
@@ -175,6 +181,7 @@ def test_the_fixture_of_pytest_runs_a_class_that_no_plugin_defines(place: Path) 
     assert "1 passed" in done.stdout, done.stdout
 
 
+@pytest.mark.slow
 def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
     words = "first-difference runs/latest --plugin tiny_store.py --times 1"
     assert "All 2 runs were equal" in sunder(words, failed)
@@ -184,6 +191,7 @@ def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
     assert "differ in step 1." in printed and "first   0.000000  n9 sends to n1" in printed
 
 
+@pytest.mark.slow
 def test_a_node_reaches_neither_the_network_nor_the_files_of_this_machine(place: Path) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as outside,
@@ -208,6 +216,7 @@ def test_a_node_reaches_neither_the_network_nor_the_files_of_this_machine(place:
     )
 
 
+@pytest.mark.slow
 def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> None:
     (place / "call.py").write_text("import ctypes; ctypes.CDLL(None).syscall(321)")
     last = sunder(
@@ -218,6 +227,7 @@ def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> Non
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["--latency-max 1s", "--memory-max 1GB"])
 def test_limits_are_refused(place: Path, limit: str) -> None:
     assert "use --world docker" in sunder(f"{RUN} {limit}", place, exits.USAGE)
@@ -232,6 +242,7 @@ def list_processes(mark: str) -> Iterator[str]:
             continue
 
 
+@pytest.mark.slow
 def test_no_process_outlives_a_killed_sunder(place: Path) -> None:
     command = [
         sys.executable,
@@ -247,6 +258,7 @@ def test_no_process_outlives_a_killed_sunder(place: Path) -> None:
     wait_for(lambda: not any(list_processes(str(place))))
 
 
+@pytest.mark.slow
 def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
     assert "user namespaces, overlays and ptrace work" in sunder("doctor --world lockstep", tmp_path)
     forbidden = (
