@@ -37,7 +37,8 @@ class Registry(UserDict[str, T]):
         return self.data[key]
 
     def load(self, name: str) -> T:
-        return resolve_name(self.places[name])
+        module, _, attribute = self.places[name].partition(":")
+        return resolve_name(f"{module}:{attribute}")  # without the colon, it would hide a failed import
 
     def read_summary(self, name: str) -> str:
         """Returns the first line of the docstring of an entry that has a place. Does not import it."""

@@ -23,6 +23,7 @@ from typing import Annotated, Any, ClassVar
 import msgspec
 import pytest
 from building import guarantees_of, make_test, open_cluster, problems_of, program_of
+from commands import python
 from scenes import scene
 from virtual_world import VirtualWorld
 
@@ -861,3 +862,9 @@ def test_set_up_can_form_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     node: Any = SimpleNamespace(endpoint=("here", 1), address="here", execute=execute, software=software)
     asyncio.run(open_cluster(Replicated(), VirtualWorld(("n1",), controls={"n1": node})).begin())
     assert calls == ["refused", "formed"]
+
+
+def test_a_missing_driver_is_named_with_the_command_that_installs_it(tmp_path: Path) -> None:
+    code = "import runpy, sys; sys.modules['kazoo'] = None; runpy.run_module('sunder', run_name='__main__')"
+    ended = python("-c", code, "run", "--system", "zookeeper", at=tmp_path)
+    assert "pip install sunder-db[zookeeper]" in ended.stderr and "Traceback" not in ended.stderr
