@@ -30,6 +30,7 @@ PROGRAMS = f"{HOME}/bin"
 
 DESCRIPTION = "description.json"
 INSTALLED = Path("/var/lib/dpkg/status")
+PYTHON, MODULES = "/usr/bin/python3", "usr/lib/python3/dist-packages"
 FIRST_USER = 900
 
 
@@ -197,6 +198,11 @@ def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> tup
             users |= {*re.findall(r"getent passwd ([a-z_][\w-]*)", text)}
     for java in sorted(files.glob("usr/lib/jvm/*/bin/java"))[:1]:
         (files / "usr/bin/java").symlink_to(f"/{java.relative_to(files)}")
+    # Otherwise, each node of each run would compile these modules again.
+    if (files / MODULES).is_dir() and os.path.exists(PYTHON):
+        limits.output(
+            limits.DOWNLOAD_S, [PYTHON, "-Im", "compileall", "-d", f"/{MODULES}", str(files / MODULES)]
+        )
     versions = dict(line.split("\t") for line in installed.splitlines()) | missing
     return {name: versions[name] for name in packages if versions.get(name)}, sorted(users)
 

@@ -47,12 +47,14 @@ def supervise(start: Start, folder: Path) -> End:
     control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
     [controller] = control.jobs
     try:
-        stepper.run(lambda: controller.status is not None)
+        stepper.run(controller)
     except Unmodelled as cause:
+        trace.close()
         return End(refusal=_explain(stepper.current, cause, kernel.scheduler.now_ns))
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
     kernel.scheduler.notice_events()
+    control.trace_data()
     return End(
         status=controller.status or 0,
         trace=trace.close(),
@@ -75,7 +77,7 @@ def _explain(thread: Thread | None, cause: Unmodelled, now_ns: int) -> str:
     program = "a program"
     with suppress(OSError):
         program = os.path.basename(os.readlink(f"/proc/{thread.tid}/exe"))
-        program += f" (thread {linux.read_status(thread.tid)['Name']})" * (thread.tid != thread.process.pid)
+        program += f" (thread {linux.Status(thread.tid)['Name']})" * (thread.tid != thread.process.pid)
     place = "in sunder's own process or a client" if thread.node.is_controller else f"on {thread.node.name}"
     return f"After {max(0, now_ns - BEGIN_NS) / 1e9:.1f} simulated seconds, {program} {place} {cause}"
 

@@ -18,6 +18,7 @@ BEGIN_NS = 2_000 * SECOND
 """The monotonic clock when the first node starts."""
 EPOCH_NS = 1_800_000_000 * SECOND
 """The wall clock at BEGIN_NS: 15 January 2027."""
+TRUE_OFFSET_NS = EPOCH_NS - BEGIN_NS
 
 WALL_CLOCKS = (0, 5, 11)
 """CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. All other clocks show the monotonic time."""
@@ -66,11 +67,12 @@ class Clock:
     def show(self, now_ns: int) -> None:
         """Prepares the clocks for a thread that is about to run."""
         page = self.page
-        page[NOW], page[READINGS_LEFT], page[WALL_OFFSET] = now_ns, READINGS_MAX, self.find_offset_ns(now_ns)
+        page[NOW], page[READINGS_LEFT] = now_ns, READINGS_MAX
+        page[WALL_OFFSET] = TRUE_OFFSET_NS if self.deviation is TRUE else self.find_offset_ns(now_ns)
 
     def find_offset_ns(self, now_ns: int) -> int:
         """Returns the wall clock minus the monotonic clock."""
-        return EPOCH_NS - BEGIN_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
+        return TRUE_OFFSET_NS + (0 if self.deviation is TRUE else self.deviation.at(now_ns))
 
     def read_ns(self, clock_id: int, now_ns: int) -> int:
         return now_ns + (self.find_offset_ns(now_ns) if clock_id in WALL_CLOCKS else 0)

@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from collections.abc import Generator
 from contextlib import suppress
+from pathlib import Path
 from types import GeneratorType
 from typing import Any
 
@@ -31,6 +32,7 @@ from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Job, 
 from sunder.harness.plugins.lockstep.supervisor.signals import find_group
 from sunder.harness.plugins.lockstep.supervisor.tracee import Address, Long
 from sunder.harness.worlds.link_quality import Quality, Train
+from sunder.harness.worlds.nodes.agents.disk.tree import list_blocks
 from sunder.harness.worlds.nodes.listener import WRAPPERS
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
@@ -86,6 +88,18 @@ class Control:
         """Passes a line on to sunder outside."""
         sys.stdout.buffer.write(line + b"\n")
         sys.stdout.flush()
+
+    def trace_data(self) -> None:
+        """Adds each file of the data directories to the trace, which has not seen the writes through mappings."""
+        for name in self._nodes:
+            folder = self._sandbox.find_data(name)
+            for path in sorted(Path(below, each) for below, _, files in os.walk(folder) for each in files):
+                if stat.S_ISREG(path.lstat().st_mode):
+                    self._scheduler.trace.add(
+                        self._scheduler.now_ns,
+                        name,
+                        f"leaves {str(path.relative_to(folder))!a}: hash {_hash_blocks(path)}",
+                    )
 
     def hash_inputs(self) -> list[tuple[str, str, str]]:
         """Returns `End.inputs`."""
@@ -215,8 +229,8 @@ class Control:
         node = self._nodes[name]
         if (server := self._kernel.sockets.servers.get((node, port))) is None or not server.threads:
             return None
-        parent_id = int(linux.read_status(server.pid)["PPid"])
-        parents = [linux.read_status(each.pid)["Name"] for each in node.processes if each.pid == parent_id]
+        parent_id = int(linux.Status(server.pid)["PPid"])
+        parents = [linux.Status(each.pid)["Name"] for each in node.processes if each.pid == parent_id]
         return server.local_id, not WRAPPERS.isdisjoint(parents)
 
     def signal(self, name: str, number: int, signal_name: str) -> None:
@@ -296,6 +310,15 @@ def _make_folders(node: Node, path: str) -> int:
     finally:
         os.close(parent)
     return linux.open_in_root(node.root, path, os.O_PATH | os.O_DIRECTORY)
+
+
+def _hash_blocks(path: Path) -> str:
+    """Leaves out holes and blocks of zeros, because kernels differ in which is which."""
+    found = xxh3_64(b"%d" % path.stat().st_size)
+    with path.open("rb") as file:
+        for at, block in list_blocks(file.fileno()):
+            found.update(b"%d%b" % (at, block) if block != bytes(len(block)) else b"")
+    return found.hexdigest()
 
 
 def _hash(file: Any) -> str:

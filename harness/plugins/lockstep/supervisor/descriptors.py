@@ -17,7 +17,9 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import count
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
+
+from msgspec import Struct
 
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import NEVER, SECOND, US
@@ -42,11 +44,13 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import (
 T = TypeVar("T", bound="OpenFile")
 
 SOCKET = 41
+DONT_WAIT, WAIT_ALL, PEEK = map(int, (socket.MSG_DONTWAIT, socket.MSG_WAITALL, socket.MSG_PEEK))
+"""Plain numbers, because `&` is slow with an enum."""
 RANDOM_DEVICES = (os.makedev(1, 8), os.makedev(1, 9))
 RANDOM_BYTES_MAX = 1 << 25
 
 
-class Transfer(NamedTuple):
+class Transfer(Struct, frozen=True):
     """The arguments of a call that reads or writes."""
 
     parts: Sequence[tuple[Address, int]]
@@ -109,7 +113,7 @@ class Descriptor(Watched):
 
     def blocks(self, flags: int = 0) -> bool:
         """Whether a call with these flags waits, instead of returning EAGAIN."""
-        return not (flags & socket.MSG_DONTWAIT or self.flags & os.O_NONBLOCK)
+        return not (flags & DONT_WAIT or fcntl.fcntl(self.fd, fcntl.F_GETFL) & os.O_NONBLOCK)
 
     @contextmanager
     def without_blocking(self) -> Generator[None]:
@@ -144,7 +148,7 @@ class OpenFile:
     def read(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> Outcome:
         if not descriptor.blocks(transfer.flags) or not transfer.size or descriptor.flags & os.O_WRONLY:
             return self.read_now(thread, descriptor, transfer)
-        if transfer.flags & socket.MSG_WAITALL and not transfer.flags & socket.MSG_PEEK:
+        if transfer.flags & (WAIT_ALL | PEEK) == WAIT_ALL:
             return self._read_all(thread, descriptor, transfer)
         return self._read_later(thread, descriptor, transfer)
 

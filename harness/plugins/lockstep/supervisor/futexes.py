@@ -7,7 +7,8 @@ import operator
 import os
 import re
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import NEVER
@@ -43,8 +44,7 @@ CHANGES: tuple[Callable[[int, int], int], ...] = (
 COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 
 
-@dataclass(eq=False, slots=True)
-class _Waiter:
+class _Waiter(Struct, eq=False):
     thread: Thread
     bits: int
     key: Hashable
@@ -120,11 +120,14 @@ class Futexes:
                 self._leave(waiter)
 
     def _wake(self, key: Hashable, count: int, bits: int) -> int:
-        woken = [each for each in self._queues.get(key, ()) if each.bits & bits][: max(1, count)]
-        for waiter in woken:
-            self._leave(waiter)
-            self._scheduler.wake(waiter.thread)
-        return len(woken)
+        woken = 0
+        for waiter in [*self._queues.get(key, ())]:
+            if waiter.bits & bits:
+                self._leave(waiter)
+                self._scheduler.wake(waiter.thread)
+                if (woken := woken + 1) >= count:
+                    break
+        return woken
 
     def _enter(self, waiter: _Waiter, key: Hashable) -> None:
         waiter.key = key

@@ -15,9 +15,7 @@ _LIBC = ctypes.CDLL(None, use_errno=True)
 _LIBC.syscall.restype = ctypes.c_long
 
 ptrace = ctypes.PyDLL(None).ptrace
-"""Returns -1 if the thread is gone. Its next status then says so."""
-ptrace.argtypes = [ctypes.c_long] * 4
-ptrace.restype = ctypes.c_long
+"""Returns -1 if the thread is gone. Its next status then says so. Pass addresses with `ctypes.byref`."""
 
 
 def call(number: int, *arguments: int | bytes | str) -> int:
@@ -92,9 +90,14 @@ def read_proc(tid: int, name: str) -> str:
         return os.fsdecode(file.readall())
 
 
-def read_status(tid: int) -> dict[str, str]:
-    fields = (line.partition(":\t") for line in read_proc(tid, "status").splitlines())
-    return {name: value for name, _, value in fields}
+class Status:
+    """The fields of a thread's file `status` in the real /proc."""
+
+    def __init__(self, tid: int) -> None:
+        self._text = "\n" + read_proc(tid, "status")
+
+    def __getitem__(self, name: str) -> str:
+        return self._text.partition(f"\n{name}:\t")[2].partition("\n")[0]
 
 
 def avoid_own_vdso() -> None:

@@ -37,9 +37,14 @@ class Polling:
     def epoll_pwait(
         self, thread: Thread, number: int, events: Address, length: int, timeout_ms: int, mask: Address
     ) -> Blocking:
-        watched = [(self._descriptors.find(thread, number), POLLIN)]
-        [found] = yield from self._wait(thread, watched, NEVER if timeout_ms < 0 else timeout_ms * MS, mask)
-        return None if found else 0
+        descriptor = self._descriptors.find(thread, number)
+        until_ns = self._find_end_ns(thread, NEVER if timeout_ms < 0 else timeout_ms * MS)
+        while not descriptor.poll(POLLIN):
+            if self._scheduler.now_ns >= until_ns:
+                return 0
+            yield Wait(until_ns, [(descriptor, POLLIN)], mask=mask)
+        thread.polls = 0
+        return None
 
     def poll(self, thread: Thread, entries: Address, length: Long, timeout_ms: int) -> Blocking:
         return self._poll(thread, entries, length, NEVER if timeout_ms < 0 else timeout_ms * MS, 0)
@@ -123,6 +128,14 @@ class Polling:
                 thread.memory.write(address, bits.to_bytes(size, "little"))
         return len(ready)
 
+    def _find_end_ns(self, thread: Thread, span_ns: int) -> int:
+        """Returns when a call with this timeout ends if nothing happens."""
+        now_ns = self._scheduler.now_ns
+        if span_ns:
+            return NEVER if span_ns == NEVER else now_ns + span_ns + _find_slack_ns(span_ns)
+        thread.polls += 1
+        return now_ns + (16 * US << min(thread.polls, 6) if thread.polls > POLLS_MAX else 0)
+
     def _wait(
         self,
         thread: Thread,
@@ -132,12 +145,7 @@ class Polling:
         counted: Sequence[int] = (),
     ) -> Generator[Wait, None, list[int]]:
         """Returns the events of each descriptor, as soon as one has any that count, or when the time is over."""
-        scheduler = self._scheduler
-        if span_ns:
-            until_ns = NEVER if span_ns == NEVER else scheduler.now_ns + span_ns + _find_slack_ns(span_ns)
-        else:
-            thread.polls += 1
-            until_ns = scheduler.now_ns + (16 * US << min(thread.polls, 6) if thread.polls > POLLS_MAX else 0)
+        scheduler, until_ns = self._scheduler, self._find_end_ns(thread, span_ns)
         while True:
             found = [descriptor.poll(events) for descriptor, events in watched]
             if counted:

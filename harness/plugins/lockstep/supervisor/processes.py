@@ -112,7 +112,7 @@ class Processes:
         return process
 
     def _add_thread(self, tid: int, process: Process) -> Thread:
-        thread = Thread(tid, process, int(linux.read_status(tid)["NSpid"].split()[-1]), self._tracer)
+        thread = Thread(tid, process, int(linux.Status(tid)["NSpid"].split()[-1]), self._tracer)
         process.local_id = process.local_id or thread.local_id
         process.threads.append(thread)
         process.node.threads[thread.local_id] = thread

@@ -117,7 +117,7 @@ def _describe_listener(number: int, listener: TcpSocket) -> str:
 
 
 def _describe(thread: Thread, file: str) -> str:
-    process, status = thread.process, linux.read_status(thread.tid)
+    process, status = thread.process, linux.Status(thread.tid)
     parent = next((each.local_id for each in thread.node.processes if each.pid == int(status["PPid"])), 1)
     group, session = (status[name].split()[-1] for name in ("NSpgid", "NSsid"))
     state = "T" if process.is_stopped else "S" if thread.wait else "R"

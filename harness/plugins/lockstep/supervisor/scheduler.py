@@ -11,11 +11,14 @@ import select
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
 from typing import Any, NamedTuple
 from weakref import ref
+
+from msgspec import Struct
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.plugins.lockstep.supervisor.clock import BOOT_NS, NEVER, US, Clock
@@ -28,11 +31,10 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import (
     Tracer,
 )
 
-SWITCH_SHARE = 1 / 8
-"""How often another thread gets the next turn, although the last one could continue."""
-
 FIRST_MAPPING = 0x6000_0000_0000
-ALL_EVENTS = select.EPOLLIN | select.EPOLLOUT | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
+READING = select.EPOLLIN | select.EPOLLRDNORM | select.EPOLLPRI | select.EPOLLRDHUP | select.EPOLLET
+WRITING = select.EPOLLOUT | select.EPOLLWRNORM
+ERRORS = select.EPOLLERR | select.EPOLLHUP
 
 
 @dataclass(eq=False)
@@ -97,7 +99,7 @@ class Process:
     vfork_parent: Thread | None = None
 
 
-class Wait(NamedTuple):
+class Wait(Struct, frozen=True):
     """A thread waits until this time, until one of these descriptors has one of its events, or until it is woken."""
 
     until_ns: int = NEVER
@@ -117,6 +119,17 @@ Outcome = int | None | Blocking
 """What the model of a system call returns: its result, or None to let the kernel make the call. OSError is an errno."""
 
 
+class Modelled(Struct, frozen=True):
+    """A system call that has a model (syscalls.py)."""
+
+    model: Callable[..., Outcome]
+    unpack: Callable[[Any], tuple[int, ...]]
+    """Takes the registers, and returns those with the model's arguments."""
+    order: Callable[[tuple[int, ...]], Any]
+    """Puts them into the order of the arguments."""
+    is_quiet: Callable[[Thread], bool] | bool
+
+
 class Thread(Tracee):
     def __init__(self, tid: int, process: Process, local_id: int, tracer: Tracer) -> None:
         super().__init__(tid, tracer)
@@ -124,13 +137,14 @@ class Thread(Tracee):
         self.node = process.node
         self.memory = process.memory
         self.local_id = local_id
+        self.label = f"{self.node.name} thread {local_id}:"
         self.call: Blocking | None = None
         """The system call that has begun to wait."""
         self.wait: Wait | None = None
         """None unless the thread is blocked."""
         self.timer: Timer | None = None
-        self.is_new_call = False
-        """Whether the thread has stopped at a call whose model has not run yet."""
+        self.new_call: Modelled | None = None
+        """The system call at which the thread has stopped, until its model starts."""
         self.signal = 0
         """The signal to deliver when it continues."""
         self.is_signalled = False
@@ -165,8 +179,8 @@ class Watched:
         return found[0][1] if (found := self._poller.poll(0)) else 0
 
     def notice(self, events: int) -> None:
-        for thread, wanted in [*self.waiters.items()]:
-            if events & (wanted | select.EPOLLERR | select.EPOLLHUP):
+        for thread, wanted in [*self.waiters.items()] if self.waiters else ():
+            if events & (wanted | ERRORS):
                 self.scheduler.wake(thread)
 
     def close(self) -> None:
@@ -220,9 +234,13 @@ class Scheduler:
         return timer
 
     def watch(self, fd: int, notice: Callable[[int], None]) -> None:
-        """Calls a function with the events of a file descriptor, whenever it gets new ones."""
-        self._poller.register(fd, ALL_EVENTS)
+        """Calls a function with the events of a file descriptor, whenever it gets something to read, or an error."""
+        self._poller.register(fd, READING)
         self._watched[fd] = next(self._serials), notice
+
+    def watch_writing(self, fd: int) -> None:
+        """Also calls the function when there is new room. Few descriptors need that, and it doubles their events."""
+        self._poller.modify(fd, READING | WRITING)
 
     def unwatch(self, fd: int) -> None:
         self._poller.unregister(fd)
@@ -231,11 +249,11 @@ class Scheduler:
     def notice_events(self) -> None:
         watched = self._watched
         while events := self._poller.poll(0, len(watched) or 1):
-            # The kernel's order is a race when processes die.
-            if len(events) > 1:
-                events.sort(key=lambda each: watched[each[0]][0])
-            for notice, found in [(watched[fd][1], found) for fd, found in events]:
-                notice(found)
+            if len(events) == 1:
+                watched[events[0][0]][1](events[0][1])
+            else:  # the kernel's order is a race when processes die
+                for (_, notice), found in sorted([(watched[fd], found) for fd, found in events]):
+                    notice(found)
 
     # Threads
 
@@ -246,13 +264,15 @@ class Scheduler:
     def block(self, thread: Thread, wait: Wait) -> None:
         thread.wait = wait
         if wait.until_ns < NEVER:
-            thread.timer = self.call_at(wait.until_ns, lambda: self.wake(thread))
+            thread.timer = self.call_at(wait.until_ns, partial(self.wake, thread))
         for watched, events in wait.watched:
             watched.waiters[thread] = watched.waiters.get(thread, 0) | events
             if not watched.is_watched:
                 with suppress(PermissionError):  # a regular file never gets new events
                     self.watch(watched.fd, _weakly(watched))
                     watched.is_watched = True
+            if events & WRITING and watched.is_watched:
+                self.watch_writing(watched.fd)
 
     def suspend(self, thread: Thread, duration_ns: int) -> None:
         """Gives a thread that could run no turn for this time."""
@@ -284,8 +304,8 @@ class Scheduler:
         self._ready += [each for each in self._paused if each.process is process]
         self._paused = [each for each in self._paused if each.process is not process]
 
-    def choose(self, last: Thread | None) -> Thread | None:
-        """Returns the thread that runs next. `last` has just run, and can continue.
+    def choose(self) -> Thread | None:
+        """Returns the thread that runs next.
 
         If all threads wait, the clock jumps to the next timer. Returns None if there is none.
         """
@@ -297,16 +317,11 @@ class Scheduler:
                     if function := heappop(timers)[2]:
                         function()
                 self.notice_events()
-            preferred, self.preferred = self.preferred, None
-            if preferred is not None and preferred in ready and not preferred.process.is_stopped:
-                ready.remove(preferred)
-                ready += [last] if last is not None and not last.is_dead else []
-                return preferred
-            if last is not None and not last.is_dead:
-                if not last.process.is_stopped and (not ready or random() > SWITCH_SHARE):
-                    return last
-                ready.append(last)
-            last = None
+            if preferred := self.preferred:
+                self.preferred = None
+                if preferred in ready and not preferred.process.is_stopped:
+                    ready.remove(preferred)
+                    return preferred
             while ready:
                 thread = ready.pop(int(random() * len(ready)) if len(ready) > 1 else 0)
                 if not thread.process.is_stopped:

@@ -108,7 +108,7 @@ class SignalFile(Invented):
             return -errno.EINVAL
         thread.memory.pack("Qqq", SCRATCH, self.mask, 0, 0)
         number = thread.execute_other(SIGTIMEDWAIT, SCRATCH, SCRATCH + 24, SCRATCH + 8, 8)
-        if not _read_pending(linux.read_status(thread.tid)) & self.mask:
+        if not _read_pending(linux.Status(thread.tid)) & self.mask:
             self.set_unreadable(descriptor)
         if number < 0:
             return number
@@ -149,7 +149,7 @@ class Signals:
 
     def is_due(self, thread: Thread, mask: Address) -> bool:
         """Whether a signal must end the wait of a thread. `mask` is as in `Wait`."""
-        status = linux.read_status(thread.tid)
+        status = linux.Status(thread.tid)
         if not (pending := _read_pending(status)):
             thread.is_signalled = False
             return False
@@ -290,7 +290,7 @@ class Signals:
         [file.mask] = thread.memory.unpack("Q", mask)
         if number < 0 and (number := self._descriptors.create(thread, file, flags)) >= 0:
             self._files.setdefault(thread.process, []).append(file)
-        if number >= 0 and _read_pending(linux.read_status(thread.tid)) & file.mask:
+        if number >= 0 and _read_pending(linux.Status(thread.tid)) & file.mask:
             file.set_readable()
         return number
 
@@ -344,13 +344,13 @@ class Signals:
         return self._alarms[process]
 
 
-def _read_pending(status: dict[str, str]) -> int:
+def _read_pending(status: linux.Status) -> int:
     return int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)
 
 
 def _find_pending(process: Process) -> int:
     try:
-        return _read_pending(linux.read_status(process.pid))
+        return _read_pending(linux.Status(process.pid))
     except (FileNotFoundError, ProcessLookupError):  # its status has already arrived
         return _as_mask(signal.SIGKILL)
 
@@ -369,4 +369,4 @@ def _find_targets(thread: Thread, pid: int) -> list[Process]:
 
 def find_group(process: Process) -> int:
     """Returns the id of the process group, as the node sees it."""
-    return int(linux.read_status(process.pid)["NSpgid"].split()[-1])
+    return int(linux.Status(process.pid)["NSpgid"].split()[-1])

@@ -1,11 +1,13 @@
-"""Gives threads their turns. In one turn, a thread finishes its system call, and runs until it reaches the next one."""
+"""Gives threads their turns. A turn ends when the thread waits, or before a system call that the seed chooses.
+
+A run spends a third of its CPU in this file and in `Tracee.resume`, so the usual path calls few functions.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
 import signal
-from collections.abc import Callable
 from functools import partial
 from types import GeneratorType
 from typing import Any
@@ -13,13 +15,12 @@ from typing import Any
 from sunder.harness.plugins.lockstep.supervisor import preemption, processor
 from sunder.harness.plugins.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
-from sunder.harness.plugins.lockstep.supervisor.scheduler import Interrupted, Outcome, Thread, spread
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Interrupted, Job, Thread, spread
 from sunder.harness.plugins.lockstep.supervisor.syscalls import (
     EXECVE,
     EXECVEAT,
     EXIT,
     EXIT_GROUP,
-    Modelled,
     Table,
 )
 from sunder.harness.plugins.lockstep.supervisor.tracee import (
@@ -34,17 +35,19 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import (
     Unmodelled,
 )
 
-TURN_NS = 2 * US
-"""The simulated time that a turn takes."""
+STEP_NS = 2 * US
+"""The simulated time that a thread needs from one system call to the next. Quiet calls do not count."""
 
-STALL_SHARE = 1 / 2_000
+SWITCH_SHARE = 1 / 8
+"""The share of the system calls before which a turn ends, although the thread could continue."""
+STALL_SHARE = 1 / 1_000
 """In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
-BUSY_TURNS = 100
+BUSY_TURNS = 12
 """A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
 QUIET_CALLS_MAX = 100_000
 
-MAY_END = (EXIT, EXIT_GROUP, EXECVE, EXECVEAT)
-POLLING = (7, 23, 24, 232, 270, 271, 281, SPIN)
+MAY_END = {EXIT, EXIT_GROUP, EXECVE, EXECVEAT}
+POLLING = {7, 23, 24, 232, 270, 271, 281, SPIN}
 """The calls that may be part of a loop that polls."""
 OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """If a model gets one of these errors, the supervisor is at its limit, and not the program."""
@@ -52,7 +55,7 @@ OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 class Stepper:
     def __init__(self, kernel: Kernel, table: Table, preemption_share: float) -> None:
-        """In `preemption_share` of its turns, a thread of a node is stopped between two instructions."""
+        """After `preemption_share` of its system calls, a thread of a node is stopped between two instructions."""
         self._kernel, self._scheduler, self._preemption_share = kernel, kernel.scheduler, preemption_share
         self._table = {
             number: (name, how) for number, (name, how) in table.items() if not isinstance(how, int)
@@ -60,34 +63,71 @@ class Stepper:
         self._random = self._scheduler.get_stream("stalls")
         self.current: Thread | None = None
 
-    def run(self, is_over: Callable[[], bool]) -> None:
-        """Raises Unmodelled if the `current` thread does something that has no model."""
-        scheduler, last = self._scheduler, None
-        while not is_over():
-            self.current = thread = scheduler.choose(last)
-            assert thread is not None, "all threads wait for ever"
-            can_continue = not self._stalls(thread) and self._finish_call(thread) and self._run(thread)
-            last = thread if can_continue else None
+    def run(self, job: Job) -> None:
+        """Runs all threads until a job ends. Raises Unmodelled if the `current` one does something that has no model."""
+        scheduler = self._scheduler
+        while job.status is None:
+            if (thread := scheduler.choose()) is None:
+                raise Unmodelled("waits for ever, as all other threads do")
+            self.current = thread
+            thread.turns += 1
+            if not thread.turns % BUSY_TURNS:
+                scheduler.suspend(thread, min(8 * thread.turns, 10_000) * US)
+            elif self._random.random() < STALL_SHARE and not thread.node.is_controller:
+                scheduler.suspend(thread, spread(self._random, 200 * US, 8))
+            elif self._take_turn(thread):
+                scheduler.add(thread)
 
-    def _stalls(self, thread: Thread) -> bool:
-        thread.turns += 1
-        if not thread.turns % BUSY_TURNS:
-            duration_ns = min(thread.turns, 10_000) * US
-        elif not thread.node.is_controller and self._random.random() < STALL_SHARE:
-            duration_ns = spread(self._random, 200 * US, 8)
-        else:
-            return False
-        self._scheduler.suspend(thread, duration_ns)
-        return True
+    def _take_turn(self, thread: Thread) -> bool:
+        """Returns whether the thread could continue."""
+        scheduler, random, registers = self._scheduler, self._random.random, thread.registers
+        clock, quiet_calls = thread.node.clock, 0
+        preemption_share = 0 if thread.node.is_controller else self._preemption_share
+        while self._finish_call(thread):
+            if thread.process.is_stopped:  # by its own call
+                return True
+            if not quiet_calls:
+                clock.show(scheduler.now_ns)
+            number = registers[NUMBER] if thread.is_before_call else -1
+            status = self._resume(
+                thread, number, preemption_share and not quiet_calls and random() < preemption_share
+            )
+            scheduler.now_ns = clock.page[NOW]
+            if status >> 16 == SECCOMP:
+                if (number := registers[NUMBER]) not in self._table:
+                    raise Unmodelled(f"makes system call {number}")
+                what, thread.new_call = self._table[number]
+                is_quiet = thread.new_call.is_quiet
+                if is_quiet is True or (is_quiet and is_quiet(thread)):
+                    what = ""
+                elif number not in POLLING:
+                    thread.polls = 0
+            else:
+                what = self._notice(thread, status, number)
+            if what:
+                quiet_calls = 0
+                scheduler.now_ns += STEP_NS
+                scheduler.trace.add(scheduler.now_ns, thread.label, what)
+                if thread.is_dead or scheduler.preferred or random() < SWITCH_SHARE:
+                    return not thread.is_dead
+            elif (quiet_calls := quiet_calls + 1) > QUIET_CALLS_MAX:  # it may be waiting for a file
+                scheduler.trace.add(scheduler.now_ns, thread.label, "makes quiet calls in a loop")
+                scheduler.suspend(thread, QUIET_CALLS_MAX * STEP_NS)
+                break
+        return False
 
     def _finish_call(self, thread: Thread) -> bool:
         """Starts or continues the model of the thread's system call. Returns False if the thread cannot run yet."""
         wait = None
         try:
             outcome: Any = thread.call
-            if thread.is_new_call:
-                thread.is_new_call = False
-                outcome = self._start_call(thread)
+            if new := thread.new_call:
+                thread.new_call = None
+                arguments = new.order(new.unpack(thread.registers))
+                if (points := self._kernel.points.get(thread.node)) and points.watches_call(thread):
+                    outcome = points.watch_call(thread, partial(new.model, thread, *arguments))
+                else:
+                    outcome = new.model(thread, *arguments)
             if outcome.__class__ is GeneratorType:
                 thread.call = call = outcome
                 wait = next(call)
@@ -115,42 +155,7 @@ class Stepper:
             thread.answer(outcome)
         return not thread.is_dead
 
-    def _start_call(self, thread: Thread) -> Outcome:
-        _, (model, read_arguments, _) = self._table[thread.registers[NUMBER]]
-        arguments = read_arguments(thread.registers)
-        if (points := self._kernel.points.get(thread.node)) and points.watches_call(thread):
-            return points.watch_call(thread, partial(model, thread, *arguments))
-        return model(thread, *arguments)
-
-    def _run(self, thread: Thread) -> bool:
-        """Lets a thread run until another may have the turn. Returns whether it could continue."""
-        scheduler, clock = self._scheduler, thread.node.clock
-        clock.show(scheduler.now_ns)
-        may_walk = self._preemption_share and not thread.node.is_controller
-        walks = may_walk and self._random.random() < self._preemption_share
-        for _ in range(QUIET_CALLS_MAX):
-            number = thread.registers[NUMBER] if thread.is_before_call else -1
-            status = self._resume(thread, number, walks=bool(walks))
-            scheduler.now_ns, walks = max(scheduler.now_ns, clock.page[NOW]), False
-            if status >> 16 != SECCOMP:
-                if what := self._notice(thread, status, number):
-                    break
-                continue
-            number = thread.registers[NUMBER]
-            what, (_, _, is_quiet) = self._find(number)
-            thread.is_new_call = True
-            if is_quiet is False or not (is_quiet is True or is_quiet(thread)):
-                thread.polls *= number in POLLING
-                break
-            if not self._finish_call(thread):
-                return False
-        else:
-            what, thread.call = "makes quiet calls in a loop", self._scheduler.give_way(thread)
-        scheduler.now_ns += TURN_NS
-        scheduler.trace.add(scheduler.now_ns, thread.node.name, f"thread {thread.local_id}: {what}")
-        return not thread.is_dead
-
-    def _resume(self, thread: Thread, number: int, *, walks: bool) -> int:
+    def _resume(self, thread: Thread, number: int, walks: object) -> int:
         """Returns the status of the thread's next stop. `number` is the call that the kernel makes first, or -1."""
         tracer, due, thread.signal = thread.tracer, thread.signal, 0
         pid = thread.process.pid if due or number in MAY_END else 0
@@ -172,13 +177,8 @@ class Stepper:
             thread.finish_call()
         return preemption.walk(thread, spread(self._random, 4, 10))
 
-    def _find(self, number: int) -> tuple[str, Modelled]:
-        if number not in self._table:
-            raise Unmodelled(f"makes system call {number}")
-        return self._table[number]
-
     def _notice(self, thread: Thread, status: int, number: int) -> str:
-        """Handles a stop that is no system call. Says what has happened if the turn is over, and otherwise returns ""."""
+        """Handles a stop that is no system call. Says what has happened, or returns "" if it concerns no other thread."""
         kernel, event = self._kernel, status >> 16
         if status == preemption.PREEMPTED:
             thread.call = self._scheduler.stall(spread(self._random, 50 * US, 6))

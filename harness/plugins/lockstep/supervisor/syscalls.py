@@ -1,6 +1,6 @@
 """The table of all system calls of x86-64 that lockstep knows. Any other call ends the run.
 
-    turn(model)     The call may affect other threads, or wait. The scheduler first decides who runs next.
+    turn(model)     The call may affect other threads, or wait. Another thread may get the turn first.
     quiet(model)    The call concerns only its thread. It takes no time, and the thread continues at once.
     KERNEL          The real kernel answers at once, and its answer does not depend on the host. Nothing stops.
     an errno        The call fails, as on a kernel without this feature or for a user without this right.
@@ -15,39 +15,30 @@ import inspect
 import struct
 from collections.abc import Callable, Mapping
 from operator import itemgetter
-from typing import Any, NamedTuple
 
 from sunder.harness.plugins.lockstep.protocol import REQUEST
 from sunder.harness.plugins.lockstep.supervisor.clock import SPIN
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
-from sunder.harness.plugins.lockstep.supervisor.scheduler import Outcome, Thread
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Modelled, Outcome, Thread
 from sunder.harness.plugins.lockstep.supervisor.tracee import ARGUMENTS
 
 KERNEL, ABSENT, FORBIDDEN = 0, errno.ENOSYS, errno.EPERM
 EXECVE, EXIT, EXIT_GROUP, EXECVEAT = 59, 60, 231, 322
 
-
-class Modelled(NamedTuple):
-    model: Callable[..., Outcome]
-    read_arguments: Callable[[Any], tuple[int, ...]]
-    """Takes the registers."""
-    is_quiet: Callable[[Thread], bool] | bool
-
+EPOLL_PWAIT, GO_POLL = 281, {2: 128, 3: 0, 4: 0}
+"""Go's scheduler calls `epoll_pwait` with these arguments before each wait, and never in a loop. The call cannot block,
+so the kernel answers it. That saves a sixth of all stops."""
 
 Table = Mapping[int, tuple[str, Modelled | int]]
 
 
 def turn(model: Callable[..., Outcome], *, unless: Callable[[Thread], bool] | bool = False) -> Modelled:
     kinds = [each.annotation for each in inspect.signature(model).parameters.values()][1:]
-    codes = ["q"] * (max(ARGUMENTS) + 1)
-    for register, kind in zip(ARGUMENTS, kinds, strict=False):
+    codes, used = ["8x"] * (max(ARGUMENTS) + 1), ARGUMENTS[: len(kinds)]
+    for register, kind in zip(used, kinds, strict=True):
         codes[register] = {"int": "i4x", "Address": "q", "Long": "q"}[kind]
-    unpack, select, count = struct.Struct("".join(codes)).unpack_from, itemgetter(*ARGUMENTS), len(kinds)
-
-    def read_arguments(registers: Any) -> tuple[int, ...]:
-        return select(unpack(registers))[:count]
-
-    return Modelled(model, read_arguments, unless)
+    order = itemgetter(*map(sorted(used).index, used)) if len(used) > 1 else itemgetter(slice(None))
+    return Modelled(model, struct.Struct("".join(codes)).unpack_from, order, unless)
 
 
 def quiet(model: Callable[..., Outcome]) -> Modelled:
@@ -254,4 +245,6 @@ def build_filter(table: Table) -> list[int]:
     for number, (_, how) in table.items():
         if isinstance(how, int):
             program += [encode(jump_if_equal, number, 0, 1), encode(finish, fail | how if how else allow)]
-    return [*program, encode(finish, stop)]
+    for offset, value in {0: EPOLL_PWAIT, **{16 + 8 * n: each for n, each in GO_POLL.items()}}.items():
+        program += [encode(load, offset), encode(jump_if_equal, value, 1), encode(finish, stop)]
+    return [*program, encode(finish, allow)]

@@ -20,12 +20,20 @@ from sunder.harness.plugins.lockstep.supervisor.addresses import Endpoint, Inter
 from sunder.harness.plugins.lockstep.supervisor.clock import MS, SECOND
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, Transfer
 from sunder.harness.plugins.lockstep.supervisor.links import Links
-from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Node, Outcome, Scheduler, Thread
+from sunder.harness.plugins.lockstep.supervisor.scheduler import (
+    WRITING,
+    Blocking,
+    Node,
+    Outcome,
+    Scheduler,
+    Thread,
+)
 
 RETRANSMIT_NS, RETRANSMIT_NS_MAX, GIVE_UP_NS = 200 * MS, 120 * SECOND, 925 * SECOND
 WINDOW_BYTES = 2 << 20
 """The most bytes that can be on their way in one direction. Then the sender blocks."""
 READ_BYTES = 1 << 16
+ENDING = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 Segment = bytes | Literal["FIN", "RST"]
 
@@ -146,7 +154,7 @@ class End:
         del self._connections.ends[self]
 
     def _notice(self, events: int) -> None:
-        if events & ~select.EPOLLOUT:
+        if events & ~WRITING:
             self._read(events)
         if events & select.EPOLLOUT and self.peer._segments and not self.peer._is_scheduled:
             self.peer._deliver()
@@ -167,6 +175,8 @@ class End:
                 )
             is_abrupt = events & select.EPOLLHUP and self.owner.lingers_not
             self._send(content or ("RST" if is_abrupt else "FIN"))
+            if events and not events & ENDING and len(content) < READ_BYTES:  # nothing is left
+                return
 
     def _send(self, segment: Segment) -> None:
         now_ns, size = self._scheduler.now_ns, len(segment) if isinstance(segment, bytes) else 0
@@ -242,7 +252,7 @@ class End:
         try:
             done = peer._wire.send(segment)
         except BlockingIOError:
-            return False
+            done = 0
         except OSError:
             if peer._is_abandoned():
                 peer._answer_with_reset()
@@ -253,6 +263,7 @@ class End:
         due_ns, _ = self._segments.popleft()
         if done < len(segment):
             self._segments.appendleft((due_ns, segment[done:]))
+            self._scheduler.watch_writing(peer._wire.fileno())
         return done == len(segment)
 
     def _is_abandoned(self) -> bool:

@@ -1,4 +1,4 @@
-"""The trace of a run: one line for each turn of a thread, and for the bytes that it sends or writes.
+"""The trace of a run: one line for each step of a thread, for the bytes that it sends or writes, and for each file of data.
 
 Two runs are equal if their traces are. The lines contain no addresses, because these differ between machines.
 """

@@ -162,7 +162,7 @@ class Tracee:
         self.tid = tid
         self.tracer = tracer
         self.registers = (ctypes.c_long * 27)()
-        self._address = ctypes.addressof(self.registers)
+        self._address = ctypes.byref(self.registers)
         self.is_before_call = False
         """Whether the thread is about to make a system call, which the supervisor can still replace."""
 
@@ -180,7 +180,7 @@ class Tracee:
     def read_event(self) -> int:
         """Returns the id of the thread that this one has just created."""
         message = ctypes.c_ulong()
-        ptrace(GETEVENTMSG, self.tid, 0, ctypes.addressof(message))
+        ptrace(GETEVENTMSG, self.tid, 0, ctypes.byref(message))
         return message.value
 
     def answer(self, result: int) -> None:
@@ -239,12 +239,12 @@ class Tracee:
         for index, value in zip((RAX, *ARGUMENTS), (number, *arguments), strict=False):
             registers[index] = value
         self.save_registers()
-        ptrace(GETSIGMASK, self.tid, 8, ctypes.addressof(mask))
-        ptrace(SETSIGMASK, self.tid, 8, ctypes.addressof(everything))
+        ptrace(GETSIGMASK, self.tid, 8, ctypes.byref(mask))
+        ptrace(SETSIGMASK, self.tid, 8, ctypes.byref(everything))
         self.finish_call()  # this stop comes before the call
         self.finish_call()
         result = registers[RAX]
-        ptrace(SETSIGMASK, self.tid, 8, ctypes.addressof(mask))
+        ptrace(SETSIGMASK, self.tid, 8, ctypes.byref(mask))
         memory.write(saved[RIP], code)
         registers[:] = saved
         self.save_registers()
