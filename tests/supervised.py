@@ -35,7 +35,6 @@ def supervise(*words: str | Path, seed: int = 1, **variables: str) -> End:
     }
     start = Start(
         seed=seed,
-        preemption_share=0,
         machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
         command=Command(words=(*map(str, words),), environment=environment, folder=str(ROOT)),
     )

@@ -47,7 +47,7 @@ def examine() -> Diagnosis:
         return _refuse(explain_system(found), OTHER_WORLDS)
     mounts, links = roots.mount_machine(())
     machine = Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links)
-    start = Start(seed=0, preemption_share=0, machine=machine, command=Command(words=("/bin/sh", "-c", ":")))
+    start = Start(seed=0, machine=machine, command=Command(words=("/bin/sh", "-c", ":")))
     with scratch.folder("lockstep") as folder:
         end = launch.supervise(start, folder, print)
     if end.obstacle:

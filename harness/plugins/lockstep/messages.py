@@ -20,6 +20,10 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes, and the other services of a compose file."""
     classes: list[tuple[str, str, str]] = []
     """The user's classes that the test has, as `own_classes.find` returns them."""
+    client: Blueprint | None = None
+    """The machine of the client program, if that is in an image."""
+    hellos: dict[str, str] = {}
+    """The `HELLOS` of the client programs in images."""
     schedule: bytes = b""
     lean: bool = False
     only_tries: bool = False

@@ -47,6 +47,7 @@ from sunder.harness.plugins.lockstep.protocol import (
     Mount,
     Start,
 )
+from sunder.harness.worlds.client_programs.client import HELLOS, ClientProgram, split_command
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.programs import Programs
@@ -54,8 +55,12 @@ from sunder.nemeses.schedule import encode_schedule
 
 PROGRAM = "sunder.harness.plugins.lockstep.controller.main"
 
-PREEMPTING_SEEDS, PREEMPTION_TURNS = 4, 1_000
-"""By default, one seed in 4 stops a thread between two instructions in one of 1,000 turns."""
+PREEMPTING_SEEDS, PREEMPTION_CALLS = 4, 1_000
+"""By default, one seed in 4 stops a thread between two instructions after one of 1,000 system calls."""
+
+STALL_TURNS = (2_000, 400, 80)
+"""A thread stalls in one of this many turns, and the seed chooses. Computing takes no time, so requests would hardly ever
+overlap without stalls."""
 
 LEFT_OUT = (
     "PYTHON",
@@ -122,6 +127,8 @@ def _ask(
         project=project,
         classes=classes,
         blueprints=_plan_nodes(world, test, project, folders),
+        client=_plan_client(test),
+        hellos=HELLOS,
         schedule=b"" if schedule is None else encode_schedule(schedule),
         lean=test.lean,
         only_tries=only_tries,
@@ -159,6 +166,15 @@ def _plan_nodes(
     return dict.fromkeys(test.nodes, roots.plan_on_machine(database.packages, command, folders))
 
 
+def _plan_client(test: Test) -> Blueprint | None:
+    client = test.database.client
+    if not (issubclass(client, ClientProgram) and client.image):
+        return None
+    return services.plan_service(
+        {"image": client.image, "entrypoint": split_command(client.command) or None}, Project()
+    )
+
+
 def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
     """The controller sees this machine, because hooks and drivers may read any file. It cannot change any."""
     paths = [each for each in map(os.path.abspath, sys.path) if os.path.exists(each)]
@@ -188,12 +204,13 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
         "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
         "OPENBLAS_NUM_THREADS": "1",
     }
-    turns = getattr(test.world, "preempt", 0)
-    if not turns and Draws(test.seed).one_in(PREEMPTING_SEEDS, "preempts"):
-        turns = PREEMPTION_TURNS
+    calls = getattr(test.world, "preempt", 0)
+    if not calls and Draws(test.seed).one_in(PREEMPTING_SEEDS, "preempts"):
+        calls = PREEMPTION_CALLS
     return Start(
         seed=test.seed,
-        preemption_share=turns and 1 / turns,
+        stall_share=1 / STALL_TURNS[Draws(test.seed)("stalls") % len(STALL_TURNS)],
+        preemption_share=calls and 1 / calls,
         machine=Machine(name=CONTROLLER, address=CONTROLLER_ADDRESS, mounts=(*mounts,), links=links),
         command=Command(
             words=(sys.executable, "-P", "-m", PROGRAM), environment=environment, folder=os.getcwd()

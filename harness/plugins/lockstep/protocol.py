@@ -5,8 +5,9 @@ import msgspec
 REQUEST = 1000
 """The system call with which the controller asks the supervisor (supervisor/control.py)."""
 
-CONTROLLER = "controller"
-CONTROLLER_ADDRESS = "10.0.0.254"
+CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
+CLIENTS, CLIENTS_ADDRESS = "sunder-clients", "10.0.0.253"
+"""The machine for a client program in an image."""
 
 START, END, TRACE = "start", "end", "lockstep-trace.gz"
 """The supervisor reads the first file, and writes the others."""
@@ -50,7 +51,10 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 class Start(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
-    preemption_share: float
+    stall_share: float = 0
+    """In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
+    preemption_share: float = 0
+    """After this share of its system calls, a thread of a node is stopped between two instructions."""
     machine: Machine
     """The machine of the controller. The run ends when its command does."""
     command: Command
@@ -88,3 +92,5 @@ class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
     conditions: dict[str, str] = {}
     """The services that must start first, each with its condition in `depends_on`."""
     health_check: tuple[str, ...] = ()
+    restart: str = "no"
+    """When the program starts again after it has exited by itself, such as `always` or `on-failure:3`."""

@@ -63,6 +63,20 @@ def plan_service(service: Service, project: Project) -> Blueprint:
         aliases=tuple(alias for each in networks for alias in each.get("aliases", ())),
         conditions={name: how["condition"] for name, how in service.get("depends_on", {}).items()},
         health_check=("/bin/sh", "-c", *check) if kind == "CMD-SHELL" else (*check,),
+        restart=_read_restart(service),
+    )
+
+
+def _read_restart(service: Service) -> str:
+    """
+    >>> _read_restart({"deploy": {"restart_policy": {"condition": "on-failure", "max_attempts": 3}}}), _read_restart({})
+    ('on-failure:3', 'no')
+    """
+    if not (policy := service.get("deploy", {}).get("restart_policy")):
+        return service.get("restart") or "no"
+    condition = policy.get("condition", "any")
+    return {"none": "no", "on-failure": f"on-failure:{policy.get('max_attempts', 0)}"}.get(
+        condition, "always"
     )
 
 

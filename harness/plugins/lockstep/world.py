@@ -15,7 +15,6 @@ from sunder.harness.core.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.plugins.lockstep.protocol import TRACE
 from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.harness.worlds.nodes.client_processes import ProcessClient
 
 MEMORY_MB = 2_000
 """What a run may need."""
@@ -34,7 +33,7 @@ class Lockstep(ContainerWorld):
     measures = ()
 
     preempt: int = option(
-        "stop a thread between two instructions in one of N turns; by default, the seed decides",
+        "stop a thread between two instructions after one of N system calls; by default, the seed decides",
         0,
         metavar="N",
     )
@@ -48,9 +47,6 @@ class Lockstep(ContainerWorld):
             yield "computing takes no time in lockstep, so limits on latency and resources say nothing there: use --world docker"
         if not test.workload.has_clients:
             yield f"lockstep cannot run the commands of the workload {test.workload.name}: use --world docker"
-        client = test.database.client
-        if issubclass(client, ProcessClient) and getattr(client, "image", ""):
-            yield "lockstep cannot run a client in an image: give its `command` instead, or use --world docker"
         if self.preempt < 0:
             yield f"--preempt cannot be {self.preempt}: choose 1 or more"
         yield from super().problems(test)

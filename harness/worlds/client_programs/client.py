@@ -27,6 +27,9 @@ from sunder.workloads.marks import operation as api_operation
 RESERVED = ("id", "f", "hold_seconds", "self")
 """The names that no argument may have."""
 
+HELLOS: dict[str, str] = {}
+"""What each program in an image has printed without input, by its image and command. It is asked only once."""
+
 
 class ClientProgram(ProcessClient):
     """A client in any language: a program that reads requests and writes answers as lines of JSON (`sunder docs client-protocol`).
@@ -65,10 +68,13 @@ class ClientProgram(ProcessClient):
 
     @classmethod
     def _read_hello(cls) -> Hello:
-        if cls.image:
+        if printed := HELLOS.get(name := shlex.join([cls.image, *cls._words]), ""):
+            errors = ""
+        elif cls.image:
             from sunder.harness.worlds.client_programs import container
 
             printed, errors = container.run_without_input(cls.image, cls._words)
+            HELLOS[name] = printed
         elif cls._words:
             printed, errors = local.run_without_input(cls._words)
         else:

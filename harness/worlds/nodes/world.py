@@ -20,6 +20,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.pool.placement import needs_processes
 
 if TYPE_CHECKING:
+    from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
     from sunder.harness.worlds.nodes.node import RunningNode
     from sunder.harness.worlds.nodes.provider import Provider
     from sunder.harness.worlds.nodes.running import NodesWorld
@@ -51,6 +52,9 @@ class RealWorld(World):
 
         return NodesWorld
 
+    def _make_launcher(self, client: type[ProcessClient], surroundings: Surroundings) -> Launcher:
+        return client.make_launcher(surroundings)
+
     def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
         from sunder.harness.worlds.nodes.collection import Collection
@@ -69,7 +73,7 @@ class RealWorld(World):
         provider, client, clients = self.provide(test, folder), cluster.client, None
         if issubclass(client, ProcessClient):
             surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
-            launcher = client.make_launcher(surroundings)
+            launcher = self._make_launcher(client, surroundings)
             clients = ClientProcesses(client, launcher, test.concurrency)
         elif needs_processes(test):
             clients = fork_clients(

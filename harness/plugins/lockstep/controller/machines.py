@@ -91,7 +91,7 @@ class Machines(Provider):
         """Whether a service meets a condition of `depends_on`. Raises NotReady if it has failed."""
         if (node := self._made.get(name)) is None:
             return False
-        if status := ask("read_status", node.job):
+        if (status := ask("read_status", node.job)) and not node.will_restart:
             raise NotReady(f"The service {name} exited with status {status}; {await node.log_end()}.")
         if condition == "service_healthy" and (words := node.blueprint.health_check):
             return not (

@@ -23,12 +23,15 @@ from sunder.harness.core.session import open_session
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.test import Test
 from sunder.harness.plugins.lockstep import messages, own_classes
+from sunder.harness.plugins.lockstep.controller.clients import ImagePrograms
 from sunder.harness.plugins.lockstep.controller.loop import Loop
 from sunder.harness.plugins.lockstep.controller.machines import Machines, SimulatedNodes
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.messages import Answer, Event, Job
 from sunder.harness.plugins.lockstep.world import Lockstep
+from sunder.harness.worlds.client_programs.client import HELLOS
 from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.nodes.client_processes import Launcher, ProcessClient, Surroundings
 from sunder.nemeses.schedule import load_schedule
 
 
@@ -43,6 +46,11 @@ class Inside(Lockstep):
 
     def provide(self, test: Test, folder: Path) -> Machines:
         return Machines(test, folder, self.job.blueprints)
+
+    def _make_launcher(self, client: type[ProcessClient], surroundings: Surroundings) -> Launcher:
+        if self.job.client is None:
+            return super()._make_launcher(client, surroundings)
+        return ImagePrograms(self.job.client, surroundings)
 
     def _find_running_world(self) -> type[SimulatedNodes]:
         return SimulatedNodes
@@ -83,6 +91,7 @@ def _answer(job: Job, folder: Path) -> Answer:
 
 
 def _build_test(job: Job) -> Test:
+    HELLOS.update(job.hellos)
     try:
         plugins.load_all()
         for each in job.classes:

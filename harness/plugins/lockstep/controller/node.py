@@ -6,11 +6,13 @@ import asyncio
 import io
 import os
 import shlex
+import signal
 import tarfile
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import count
 from pathlib import PurePosixPath
 from typing import IO
 
@@ -31,6 +33,9 @@ from sunder.harness.worlds.processes import Signal
 RECENT_NS = 1_000_000_000
 NO_DATA = (ASSERTIONS, "/var/log", "/dev")
 
+RESTART_S, RESTART_S_MAX, STEADY_S = 0.1, 60.0, 10.0
+"""As in Docker, the time before a restart doubles each time, until the program has run for STEADY_S."""
+
 Pieces = Sequence[tuple[int, bytes]]
 
 
@@ -40,7 +45,7 @@ async def run_command(node: str, command: Command, limit_s: float) -> Reply:
     try:
         status, output = await limits.in_thread(limit_s, ask, "wait", job)
     except (TimeoutError, asyncio.CancelledError) as problem:
-        ask("cancel", job)
+        ask("signal_job", job, int(signal.SIGKILL))
         if isinstance(problem, TimeoutError):
             raise RemoteBroken(f"a command on {node} took more than {limit_s:g} s") from None
         raise
@@ -106,6 +111,8 @@ class SimulatedNode(RunningNode):
         self.job = -1
         """The supervisor's number for the last launch."""
         self._version = ""
+        self._restarter: asyncio.Task[None] | None = None
+        self._is_starting = True
 
     def make_command(self, words: Sequence[str], environment: dict[str, str]) -> Command:
         usual = self.blueprint.command
@@ -127,7 +134,44 @@ class SimulatedNode(RunningNode):
         )
         self.job, self.pid = ask("start", self.name, command, True, entrypoint is not None)
         self._version = self.environment.get(VERSION, "")
+        if self.blueprint.restart != "no" and self._restarter is not asyncio.current_task():
+            self._cancel_restarts()
+            self._restarter = asyncio.create_task(self._restart_after_exits())
         return True
+
+    @property
+    def will_restart(self) -> bool:
+        return self._restarter is not None and not self._restarter.done()
+
+    def _cancel_restarts(self) -> None:
+        if self._restarter is not None:
+            self._restarter.cancel()
+        self._restarter = None
+
+    async def _restart_after_exits(self) -> None:
+        """Does what the engine does for `restart` in a compose file. Each exit is still recorded."""
+        (policy, _, limit), delay_s = self.blueprint.restart.partition(":"), 0.0
+        for _ in range(int(limit or 0)) or count():
+            began = time.monotonic()
+            status, _ = await limits.in_thread(None, ask, "wait", self.job)
+            if policy == "on-failure" and not status:
+                return
+            is_steady = time.monotonic() > began + STEADY_S
+            delay_s = RESTART_S if is_steady else min(max(RESTART_S, 2 * delay_s), RESTART_S_MAX)
+            await asyncio.sleep(delay_s)
+            await self.launch()
+
+    async def answers(self, limit_s: float) -> bool:
+        """Before the run, a program that will be restarted may exit, for example until its peers are ready."""
+        end = time.monotonic() + limit_s
+        while not await super().answers(end - time.monotonic()):
+            if not (self._is_starting and self.will_restart and time.monotonic() < end):
+                return False
+            await asyncio.sleep(RESTART_S)
+        return True
+
+    async def stays_dead(self) -> bool:
+        return await super().stays_dead() and not self.will_restart
 
     def _begin(self, began_ns: int) -> None:
         super()._begin(began_ns)
@@ -157,6 +201,8 @@ class SimulatedNode(RunningNode):
         return self.blueprint.software
 
     async def _send(self, name: Signal) -> None:
+        if name in ("KILL", "TERM"):  # the node stays down until the heal
+            self._cancel_restarts()
         ask("signal", self.name, self.job, name)
 
     async def kill_children(self) -> None:
@@ -172,6 +218,7 @@ class SimulatedNode(RunningNode):
             await self._send("CONT")
 
     async def announce_run(self) -> None:
+        self._is_starting = False
         ask("write_file", self.name, BEGUN, b"", False)
 
     # Commands

@@ -9,8 +9,10 @@ import gc
 import os
 import resource
 import signal
+import socket
 import sys
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 import msgspec
@@ -27,9 +29,13 @@ from sunder.harness.plugins.lockstep.supervisor.syscalls import build_filter, bu
 from sunder.harness.plugins.lockstep.supervisor.trace import Trace
 from sunder.harness.plugins.lockstep.supervisor.tracee import TICK_S, Unmodelled
 
+CLAIMS_MAX = 100
+"""With more runs than this on each core, a run stays where it is."""
+
 
 def supervise(start: Start, folder: Path) -> End:
     """Raises Obstacle if this machine does not allow a step."""
+    _claim_core()
     (workspace := folder / "workspace").mkdir()
     sandbox.isolate(workspace)
     (workspace / "sockets").mkdir()
@@ -39,7 +45,7 @@ def supervise(start: Start, folder: Path) -> End:
     control = Control(kernel, machines)
     table = build_table(kernel, control.request)
     machines.filter = build_filter(table)
-    stepper = Stepper(kernel, table, start.preemption_share)
+    stepper = Stepper(kernel, table, start)
     _tune()
     signal.signal(signal.SIGALRM, kernel.tracer.tick)
     signal.setitimer(signal.ITIMER_REAL, TICK_S, TICK_S)
@@ -63,9 +69,24 @@ def supervise(start: Start, folder: Path) -> End:
     )
 
 
+def _claim_core() -> None:
+    """Keeps this process and all nodes on one core, which makes stops cheap. Chooses the one with the fewest other runs.
+
+    A claim is the name of a socket, so the kernel frees it when the run ends.
+    """
+    current = int(linux.read_proc(os.getpid(), "stat").rpartition(") ")[2].split()[36])
+    cores = sorted(os.sched_getaffinity(0), key=lambda each: each != current)
+    with socket.socket(socket.AF_UNIX) as claim:
+        for others, core in product(range(CLAIMS_MAX), cores):
+            with suppress(OSError):
+                claim.bind(f"\0sunder-lockstep-core-{core}-{others}")
+                claim.detach()
+                current = core
+                break
+    os.sched_setaffinity(0, {current})
+
+
 def _tune() -> None:
-    """Makes stops cheap. Only one thread runs at a time, so all stay on the core on which this process is."""
-    os.sched_setaffinity(0, {int(linux.read_proc(os.getpid(), "stat").rpartition(") ")[2].split()[36])})
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     processor.trap_own_instructions()

@@ -9,8 +9,9 @@ import signal
 import stat
 import sys
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from types import GeneratorType
 from typing import Any
@@ -19,7 +20,7 @@ import msgspec
 from xxhash import xxh3_64, xxh3_64_hexdigest
 
 from sunder.harness.common.wallclock import TRUE, Deviation
-from sunder.harness.plugins.lockstep.protocol import CONTROLLER, Command, Machine
+from sunder.harness.plugins.lockstep.protocol import CLIENTS, CONTROLLER, Command, Machine
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
 from sunder.harness.plugins.lockstep.supervisor.disk import Disk
@@ -28,7 +29,7 @@ from sunder.harness.plugins.lockstep.supervisor.output import Pieces
 from sunder.harness.plugins.lockstep.supervisor.points import Points
 from sunder.harness.plugins.lockstep.supervisor.processes import list_program
 from sunder.harness.plugins.lockstep.supervisor.sandbox import INTERFACE_FD, Sandbox
-from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Job, Node, Thread, Wait
+from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Job, Node, Process, Thread, Wait
 from sunder.harness.plugins.lockstep.supervisor.signals import find_group
 from sunder.harness.plugins.lockstep.supervisor.tracee import Address, Long
 from sunder.harness.worlds.link_quality import Quality, Train
@@ -181,13 +182,22 @@ class Control:
 
     # Processes
 
-    def start(self, name: str, description: Any, is_program: bool, ends_with_first: bool) -> tuple[int, int]:
-        """Returns the number of a new job, and the id of its first process."""
+    def start(
+        self, name: str, description: Any, is_program: bool, ends_with_first: bool, pipes: Sequence[int] = ()
+    ) -> tuple[int, int]:
+        """Returns the number of a new job, and the id of its first process.
+
+        `pipes` are two descriptors of the controller, for the standard input and output.
+        """
         node, command = self._nodes[name], msgspec.convert(description, Command)
         job, printed = Job(node, is_program, ends_with_first), self._logs[name] if is_program else Pieces()
         self.jobs.append(job)
         self._printed.append(printed)
-        pid, status = self._sandbox.start(node, command, self._kernel.outputs.open_pipe(node, printed))
+        streams = dict.fromkeys(range(1, 3), self._kernel.outputs.open_pipe(node, printed))
+        for number, pipe in enumerate(pipes):
+            assert self._asker is not None
+            streams[number] = linux.copy_descriptor(self._asker.process.pidfd, pipe)
+        pid, status = self._sandbox.start(node, command, streams)
         if status is None:
             self._kernel.processes.adopt(pid, job, command.user, command.group)
         else:
@@ -204,15 +214,14 @@ class Control:
         self._scheduler.notice_events()
         return job.status, b"".join(piece for _, piece in self._printed[number])
 
-    def cancel(self, number: int) -> None:
-        job = self.jobs[number]
-        self._kernel.processes.kill(each for each in job.node.processes if each.job is job)
+    def signal_job(self, number: int, signal_number: int) -> None:
+        self._kernel.signals.send(self.jobs[number].processes, signal_number)
+
+    def read_job_state(self, number: int) -> str:
+        return _describe_state(self.jobs[number].processes)
 
     def read_state(self, name: str) -> str:
-        processes = list_program(self._nodes[name])
-        return (
-            "dead" if not processes else "paused" if all(each.is_stopped for each in processes) else "running"
-        )
+        return _describe_state(list_program(self._nodes[name]))
 
     def read_status(self, number: int) -> int | None:
         return self.jobs[number].status
@@ -259,7 +268,7 @@ class Control:
         return stopped
 
     def cut_off_clients(self, names: list[str]) -> None:
-        self._kernel.sockets.links.cut_for_clients = frozenset((CONTROLLER, name) for name in names)
+        self._kernel.sockets.links.cut_for_clients = frozenset(product((CONTROLLER, CLIENTS), names))
         self._kernel.sockets.connections.notice_cut()
 
     def impair(self, fault: Any) -> Counter[str]:
@@ -298,6 +307,10 @@ class Control:
         if node not in watched:
             return {"seen": {}}
         return (watched.pop(node) if request["do"] == "leave" else watched[node]).answer(request)
+
+
+def _describe_state(processes: Sequence[Process]) -> str:
+    return "dead" if not processes else "paused" if all(each.is_stopped for each in processes) else "running"
 
 
 def _make_folders(node: Node, path: str) -> int:

@@ -208,7 +208,7 @@ class Processes:
         for waiter in job.waiters:
             self._scheduler.wake(waiter)
         if job.ends_with_first:
-            self.kill(each for each in job.node.processes if each.job is job)
+            self.kill(job.processes)
 
     def _drop(self, thread: Thread) -> None:
         thread.is_dead = True

@@ -13,7 +13,7 @@ import shutil
 import signal
 import socket
 import struct
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -134,17 +134,20 @@ class Sandbox:
             machine.name, machine.address, os.pidfd_open(pid), root, own_clock, machine.name == CONTROLLER
         )
 
-    def start(self, node: Node, command: Command, output: int) -> tuple[int, int | None]:
-        """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status."""
+    def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
+        """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status.
+
+        `streams` has its standard descriptors by their numbers. This call closes them.
+        """
         reader, writer = os.pipe()
         linux.enter_namespaces(node.pidfd, NEWPID)
         if not (pid := os.fork()):
-            _become_program(node, command, output, reader, self.filter)
+            _become_program(node, command, streams, reader, self.filter)
         linux.enter_namespaces(self._own, NEWPID)
         with needing("trace processes"):
             linux.call(101, SEIZE, pid, 0, OPTIONS)
         os.write(writer, b".")
-        for fd in (reader, writer, output):
+        for fd in {reader, writer, *streams.values()}:
             os.close(fd)
         while os.WIFSTOPPED(status := self._tracer.wait(pid)):
             if status >> 16 == EXEC:
@@ -273,14 +276,14 @@ def _add_address(address: str) -> None:
 
 
 def _become_program(
-    node: Node, command: Command, output: int, is_traced: int, instructions: Sequence[int]
+    node: Node, command: Command, streams: Mapping[int, int], is_traced: int, instructions: Sequence[int]
 ) -> NoReturn:
     try:
         os.read(is_traced, 1)
         linux.enter_namespaces(node.pidfd, NEWNS | NEWNET | NEWUTS | NEWIPC)
         os.dup2(os.open("/dev/null", os.O_RDONLY), 0)
-        os.dup2(output, 1)
-        os.dup2(output, 2)
+        for number, fd in streams.items():
+            os.dup2(fd, number)
         os.closerange(3, 1 << 30)
         os.setsid()
         os.makedirs(command.folder, exist_ok=True)

@@ -70,6 +70,10 @@ class Job:
     """When one of its processes has last ended."""
     waiters: list[Thread] = field(default_factory=list["Thread"])
 
+    @property
+    def processes(self) -> list[Process]:
+        return [each for each in self.node.processes if each.job is self]
+
 
 class SharedMapping(NamedTuple):
     start: Address

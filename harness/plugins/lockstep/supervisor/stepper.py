@@ -12,6 +12,7 @@ from functools import partial
 from types import GeneratorType
 from typing import Any
 
+from sunder.harness.plugins.lockstep.protocol import Start
 from sunder.harness.plugins.lockstep.supervisor import preemption, processor
 from sunder.harness.plugins.lockstep.supervisor.clock import NOW, READINGS_LEFT, SPIN, US
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
@@ -21,6 +22,7 @@ from sunder.harness.plugins.lockstep.supervisor.syscalls import (
     EXECVEAT,
     EXIT,
     EXIT_GROUP,
+    KILL,
     Table,
 )
 from sunder.harness.plugins.lockstep.supervisor.tracee import (
@@ -40,13 +42,13 @@ STEP_NS = 2 * US
 
 SWITCH_SHARE = 1 / 8
 """The share of the system calls before which a turn ends, although the thread could continue."""
-STALL_SHARE = 1 / 1_000
-"""In this share of its turns, a thread of a node first stalls for 0.2 to 50 ms, as on a busy machine."""
 BUSY_TURNS = 12
 """A thread that has had this many turns without waiting stalls too, for up to 10 ms. Otherwise, time would hardly pass."""
 QUIET_CALLS_MAX = 100_000
 
 MAY_END = {EXIT, EXIT_GROUP, EXECVE, EXECVEAT}
+ENDS_TURN = {*MAY_END, KILL}
+"""The supervisor reads what a process has printed only between turns. That must happen before the process ends."""
 POLLING = {7, 23, 24, 232, 270, 271, 281, SPIN}
 """The calls that may be part of a loop that polls."""
 OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
@@ -54,9 +56,9 @@ OF_SUPERVISOR = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 class Stepper:
-    def __init__(self, kernel: Kernel, table: Table, preemption_share: float) -> None:
-        """After `preemption_share` of its system calls, a thread of a node is stopped between two instructions."""
-        self._kernel, self._scheduler, self._preemption_share = kernel, kernel.scheduler, preemption_share
+    def __init__(self, kernel: Kernel, table: Table, start: Start) -> None:
+        self._kernel, self._scheduler = kernel, kernel.scheduler
+        self._stall_share, self._preemption_share = start.stall_share, start.preemption_share
         self._table = {
             number: (name, how) for number, (name, how) in table.items() if not isinstance(how, int)
         }
@@ -73,7 +75,7 @@ class Stepper:
             thread.turns += 1
             if not thread.turns % BUSY_TURNS:
                 scheduler.suspend(thread, min(8 * thread.turns, 10_000) * US)
-            elif self._random.random() < STALL_SHARE and not thread.node.is_controller:
+            elif self._random.random() < self._stall_share and not thread.node.is_controller:
                 scheduler.suspend(thread, spread(self._random, 200 * US, 8))
             elif self._take_turn(thread):
                 scheduler.add(thread)
@@ -108,7 +110,12 @@ class Stepper:
                 quiet_calls = 0
                 scheduler.now_ns += STEP_NS
                 scheduler.trace.add(scheduler.now_ns, thread.label, what)
-                if thread.is_dead or scheduler.preferred or random() < SWITCH_SHARE:
+                if (
+                    not thread.new_call
+                    or number in ENDS_TURN
+                    or scheduler.preferred
+                    or random() < SWITCH_SHARE
+                ):
                     return not thread.is_dead
             elif (quiet_calls := quiet_calls + 1) > QUIET_CALLS_MAX:  # it may be waiting for a file
                 scheduler.trace.add(scheduler.now_ns, thread.label, "makes quiet calls in a loop")

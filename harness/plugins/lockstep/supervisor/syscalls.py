@@ -23,7 +23,7 @@ from sunder.harness.plugins.lockstep.supervisor.scheduler import Modelled, Outco
 from sunder.harness.plugins.lockstep.supervisor.tracee import ARGUMENTS
 
 KERNEL, ABSENT, FORBIDDEN = 0, errno.ENOSYS, errno.EPERM
-EXECVE, EXIT, EXIT_GROUP, EXECVEAT = 59, 60, 231, 322
+EXECVE, EXIT, KILL, EXIT_GROUP, EXECVEAT = 59, 60, 62, 231, 322
 
 EPOLL_PWAIT, GO_POLL = 281, {2: 128, 3: 0, 4: 0}
 """Go's scheduler calls `epoll_pwait` with these arguments before each wait, and never in a loop. The call cannot block,
@@ -171,7 +171,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         EXIT: ("exit", turn(processes.exit)),
         61: ("wait4", turn(signals.wait4)),
         247: ("waitid", turn(signals.waitid)),
-        **_all(turn(signals.kill), kill=62, rt_sigqueueinfo=129),
+        **_all(turn(signals.kill), kill=KILL, rt_sigqueueinfo=129),
         200: ("tkill", turn(signals.tkill)),
         **_all(turn(signals.tgkill), tgkill=234, rt_tgsigqueueinfo=297),
         34: ("pause", turn(signals.pause)),

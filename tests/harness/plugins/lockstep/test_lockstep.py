@@ -107,9 +107,49 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
 
 
 @pytest.mark.slow
+def test_the_last_line_of_a_node_comes_before_its_exit_and_explains_it(tmp_path: Path) -> None:
+    (tmp_path / "faults.yaml").write_text("- {at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.2s}")
+    printed = sunder(
+        "run --world lockstep --nodes 3 --time 1s --keys 2 --faults faults.yaml --seed 1", tmp_path
+    )
+    assert 'an exit of n1, expected under fsync with "the log is broken"' in printed
+
+
+@pytest.mark.slow
 def test_a_new_database_can_be_tried(place: Path) -> None:
     printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
     assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
+
+
+RACE = """
+#include <pthread.h>
+#include <stdio.h>
+#include <unistd.h>
+volatile int sum;
+void *add(void *_) {
+  for (int i = 0; i < 100; i++) {
+    usleep(300);
+    int old = sum;
+    for (volatile int j = 0; j < 20; j++) {}
+    sum = old + 1;
+  }
+}
+int main() {
+  pthread_t thread;
+  pthread_create(&thread, 0, add, 0);
+  add(0);
+  pthread_join(thread, 0);
+  puts(sum == 200 ? "all are counted" : "some are lost");
+}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("calls", "printed"), [(10, "some are lost"), (10**9, "all are counted")])
+def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: int, printed: str) -> None:
+    subprocess.run(["cc", "-O1", "-xc", "-", "-o", place / "race"], input=RACE, text=True, check=True)
+    sunder(f"{RUN} --nodes 1 --time 1s --nemesis none --preempt {calls} --option before={place}/race", place)
+    assert printed in str(read_run(place)["n1.log"])
 
 
 @pytest.mark.slow
@@ -277,5 +317,29 @@ def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
 @needs_compose
 def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
     place = Path(shutil.copytree(ROOT / "examples/lost-update", tmp_path / "example"))
-    words = "run --client client.py --compose compose.yaml --world lockstep --nemesis none --time 2s --rate 50 --keys 1 --seed 1"
+    words = "run --client client.py --compose compose.yaml --world lockstep --nemesis none --time 0.5s --rate 400 --keys 1 --seed 1"
     assert "Counter too low" in sunder(words, place, 1, PYTHON=node_image())
+
+
+RESTARTING = """
+services:
+  controller:
+    image: IMAGE
+    restart: on-failure
+    volumes: [./tiny_store.py:/server.py]
+    entrypoint: [sh, -c, 'mkdir /1 || mkdir /2 && exit 3; mkdir /3 && limit="timeout 1.5"; $$limit python3 -S /server.py - /1 True']
+"""
+"""The node fails twice before it serves, and once more during the run."""
+
+
+@pytest.mark.docker
+@needs_compose
+def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(place: Path) -> None:
+    (place / "compose.yaml").write_text(RESTARTING.replace("IMAGE", node_image()))
+    (place / "own.py").write_text(
+        "import tiny_store\nclass Client(tiny_store.Client):\n    port = tiny_store.PORT\n"
+    )
+    words = "run --client own.py --compose compose.yaml --world lockstep --nemesis none --time 3s --rate 20 --seed 1"
+    printed = sunder(words, place, 1)
+    assert "crashes" in printed and "exit status 124" in printed and "exit status 3" not in printed
+    assert str(read_run(place)["controller.log"]).count("the store is ready") == 2

@@ -332,11 +332,15 @@ FAULTS = """
 @pytest.mark.docker
 @needs_compose
 @pytest.mark.parametrize(
-    "language",
-    ["go_image", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("python", "javascript"))],
+    ("language", "world"),
+    [
+        ("go_image", "docker"),
+        *(pytest.param(each, "docker", marks=pytest.mark.nightly) for each in ("python", "javascript")),
+        *(pytest.param(each, "lockstep", marks=pytest.mark.nightly) for each in ("go_image", "javascript")),
+    ],
 )
 def test_each_example_proves_the_same_stale_read(
-    language: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+    language: str, world: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if language == "javascript" and not shutil.which("node"):
         pytest.skip("no Node.js here: apt-get install nodejs")
@@ -346,7 +350,7 @@ def test_each_example_proves_the_same_stale_read(
     with docker_engine() as engine:
         monkeypatch.setenv("REDIS", with_packages(engine, ["redis-server"]))
     compose = str(EXAMPLES / "compose.yaml")
-    result = sunder.run(client=client, compose=compose, faults=FAULTS, time="4s", keys=2, seed=1)
+    result = sunder.run(client=client, compose=compose, world=world, faults=FAULTS, time="4s", keys=2, seed=1)
     assert {failure[:2] for failure in result.failures} == {("linearizability", "stale-read")}, result
     assert re.search(r"via redis[23]  get of", str(result))
     # A very slow machine leaves out the second fault.
