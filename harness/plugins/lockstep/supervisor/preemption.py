@@ -12,7 +12,7 @@ from xxhash import xxh3_64
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import PAGE_BYTES
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Thread
-from sunder.harness.plugins.lockstep.supervisor.tracee import FLAGS, NUMBER, RIP, SINGLESTEP
+from sunder.harness.plugins.lockstep.supervisor.tracee import FLAGS, INTERRUPTION, NUMBER, RIP, SINGLESTEP
 
 STEPPED = signal.SIGTRAP << 8 | 0x7F
 PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
@@ -62,7 +62,10 @@ def _step(thread: Thread) -> int:
             return UNDECIDED
     except OSError:
         return UNDECIDED
-    return thread.resume(SINGLESTEP)
+    # An interruption may overtake the SIGTRAP of this step. Left pending, that signal would kill the program.
+    while (status := thread.resume(SINGLESTEP)) >> 16 == INTERRUPTION:
+        pass
+    return status
 
 
 def _read_state(thread: Thread) -> tuple[int, ...]:

@@ -32,6 +32,9 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import (
     FORK,
     INTERRUPTION,
     NUMBER,
+    RAX,
+    RESTART,
+    RESTART_UNLESS_HANDLED,
     SECCOMP,
     VFORK,
     Unmodelled,
@@ -171,6 +174,13 @@ class Stepper:
         while (status := thread.resume(CONT, due, pid)) >> 16 == INTERRUPTION:
             due = 0
             if (
+                thread.registers[NUMBER] == number >= 0
+                and RESTART_UNLESS_HANDLED <= thread.registers[RAX] <= RESTART
+            ):
+                # The real clock has interrupted the call, so the kernel repeats it. That must not count as a step.
+                if (status := thread.resume(CONT, 0, pid)) >> 16 != SECCOMP:
+                    break
+            elif (
                 tracer.suspect == thread.tid
                 and (status := preemption.examine(thread)) != preemption.UNDECIDED
             ):

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from commands import ROOT, environment, python, run_tests
 from containers import needs_compose, node_image
+from dask_machines import machines
 from waiting import wait_for
 
 from sunder.harness.common import exits
@@ -192,12 +193,19 @@ def test_branches_share_their_beginning(failed: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_a_campaign_finds_and_shrinks_a_failure(place: Path) -> None:
+@pytest.mark.parametrize("has_cluster", [False, True])
+def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) -> None:
     settings = "{world: lockstep, nodes: 2, time: 1s, rate: 20, concurrency: 2, keys: 4, faults: [FAULT]}"
     (place / "night.yaml").write_text(
         f"systems: tiny\nseeds: 2\nsettings: {settings.replace('FAULT', POWER_LOSS[2:])}\ndefaults: {{options: {{syncs: false}}}}"
     )
-    printed = sunder("campaign night.yaml --plugin tiny_store.py --workers 2", place, 1)
+    words = "campaign night.yaml --plugin tiny_store.py"
+    if has_cluster:
+        with machines(place / "dask", **environment(SUNDER_PLUGINS=str(place / "tiny_store.py"))) as cluster:
+            cluster.worker(2)
+            printed = sunder(f"{words} --cluster {cluster.address}", place, 1)
+    else:
+        printed = sunder(f"{words} --workers 2", place, 1)
     [replay] = [
         line.strip().removeprefix("sunder ") for line in printed.splitlines() if "sunder replay" in line
     ]
@@ -205,6 +213,8 @@ def test_a_campaign_finds_and_shrinks_a_failure(place: Path) -> None:
         "Lost write" in printed
         and len(json.loads(python("-m", "sunder", *replay.split(), "--dry-run", at=place).stdout)["ops"]) <= 3
     )
+    printed = sunder(replay, place)
+    assert "REPRODUCED" in printed and "changed since" not in printed
 
 
 @pytest.mark.slow
