@@ -34,7 +34,7 @@ from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
 SEEDS_AFTER_CHANGE = 5
-"""How many seeds a schedule gets if the inputs of its run have changed. Its own seed then gives another run."""
+"""How many seeds a schedule gets if its own one no longer fails. After any change, a seed of real programs gives another run."""
 
 CHANGES_MAX = 5
 
@@ -81,10 +81,12 @@ def replay(
     def attempts() -> Iterator[Result]:
         yield (first := attempt(0))
         changed.extend(note_changed_inputs(source.environment, first))
-        is_doubtful = bool(changed) and first.verdict is not Valid.INVALID
+        # The cause may be something that no hash covers, such as a variable.
+        may_have_failed = source.result is None or source.result.verdict is Valid.INVALID
+        is_doubtful = world.simulates_time and may_have_failed and first.verdict is not Valid.INVALID
         if is_doubtful and times < SEEDS_AFTER_CHANGE:
             screen.note(
-                f"one seed that passes proves nothing now: trying the schedule with {SEEDS_AFTER_CHANGE} seeds"
+                f"one seed that passes proves nothing: trying the schedule with {SEEDS_AFTER_CHANGE} seeds"
             )
         yield from map(attempt, range(1, max(times, SEEDS_AFTER_CHANGE * is_doubtful)))
 
@@ -226,7 +228,7 @@ def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[
     if changed:
         more = f" and {len(changed) - CHANGES_MAX} more" * (len(changed) > CHANGES_MAX)
         screen.note(
-            f"changed since the original run, so its seed gives another run: {', '.join(changed[:CHANGES_MAX])}{more}"
+            f"changed since the original run, so its seed may give another run: {', '.join(changed[:CHANGES_MAX])}{more}"
         )
     return changed
 

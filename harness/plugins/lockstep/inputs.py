@@ -30,6 +30,7 @@ def summarize(end: End) -> dict[str, str]:
     found = {
         group: xxh3_64_hexdigest("".join(sorted(each)).encode()) for group, each in sorted(groups.items())
     }
+    found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
 
 

@@ -8,7 +8,7 @@ Its files, in the order in which to read them:
     syscalls, kernel                     the table of all system calls, and the parts that model them:
       time, futexes, processes, signals
       descriptors, polling
-      links, addresses, tcp, udp, sockets
+      links, addresses, tcp, udp, interfaces, sockets
       files, contents, metadata, disk
       procfs, system
     stepper, preemption, points          run one thread until its next stop

@@ -40,17 +40,20 @@ class Endpoint(NamedTuple):
         return cls(socket.inet_ntoa(address), int.from_bytes(port, "big"))
 
     def write(self, thread: Thread, name: Address, size: Address) -> None:
-        """Writes a `sockaddr_in` into a buffer, and its size to `size`, which had that of the buffer."""
-        if name:
-            content = struct.pack(
-                "<H2s4s8x", socket.AF_INET, self.port.to_bytes(2, "big"), socket.inet_aton(self.address)
-            )
-            thread.memory.write(name, content[: thread.memory.unpack("i", size)[0]])
-            thread.memory.pack("i", size, len(content))
+        """Writes a `sockaddr_in`."""
+        port, address = self.port.to_bytes(2, "big"), socket.inet_aton(self.address)
+        write_name(thread, name, size, struct.pack("<H2s4s8x", socket.AF_INET, port, address))
 
     @property
     def is_loopback(self) -> bool:
         return self.address.startswith("127.")
+
+
+def write_name(thread: Thread, name: Address, size: Address, content: bytes) -> None:
+    """Writes the name of a socket into a buffer, if there is one. `size` has the room at first, and then the name's size."""
+    if name:
+        thread.memory.write(name, content[: thread.memory.unpack("i", size)[0]])
+        thread.memory.pack("i", size, len(content))
 
 
 class InternetSocket(OpenFile):

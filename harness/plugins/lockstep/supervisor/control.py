@@ -28,7 +28,7 @@ from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
 from sunder.harness.plugins.lockstep.supervisor.output import Pieces
 from sunder.harness.plugins.lockstep.supervisor.points import Points
 from sunder.harness.plugins.lockstep.supervisor.processes import list_program
-from sunder.harness.plugins.lockstep.supervisor.sandbox import INTERFACE_FD, Sandbox
+from sunder.harness.plugins.lockstep.supervisor.sandbox import Sandbox
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Blocking, Job, Node, Process, Thread, Wait
 from sunder.harness.plugins.lockstep.supervisor.signals import find_group
 from sunder.harness.plugins.lockstep.supervisor.tracee import Address, Long
@@ -123,7 +123,6 @@ class Control:
     def add_node(self, description: Any) -> None:
         machine, kernel = msgspec.convert(description, Machine), self._kernel
         node = self._nodes[machine.name] = self._sandbox.build(machine)
-        kernel.sockets.interfaces[node] = linux.copy_descriptor(node.pidfd, INTERFACE_FD)
         kernel.outputs.named[node], self._logs[node.name] = machine.logs, []
         if machine.has_disk_faults:
             kernel.files.add_disk(node, Disk(self._scheduler, node, self._sandbox.find_data(node.name)))

@@ -82,6 +82,13 @@ class Transfer(Struct, frozen=True):
                 done += len(part)
         return done
 
+    def scatter_datagram(self, thread: Thread, content: bytes) -> int:
+        """Does the same, and tells the thread if a part is cut off."""
+        done = self.scatter(thread, content)
+        if self.message:
+            thread.memory.pack("qi", self.message + 40, 0, socket.MSG_TRUNC if done < len(content) else 0)
+        return len(content) if self.flags & socket.MSG_TRUNC else done
+
 
 class Descriptor(Watched):
     """The supervisor's copy of a file descriptor. As in Linux, a call that waits keeps it open."""

@@ -1,18 +1,16 @@
 """Builds the machines of the nodes from namespaces, and starts programs in them. None of this needs root.
 
-A node has its own files, process ids and host name. Its network has no interface but the loopback device. It sees the
+A node has its own files, process ids and host name. Its real network has no interface that is up. It sees the
 host's files through overlays, so all its changes stay in memory, and vanish with the supervisor.
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
 import resource
 import shutil
 import signal
 import socket
-import struct
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -47,8 +45,6 @@ FOLDERS = ("/tmp", "/var/tmp", "/var/log", "/run/lock", "/root", "/dev/shm")
 LIMITS = {resource.RLIMIT_NOFILE: 16_384, resource.RLIMIT_STACK: 8 << 20, resource.RLIMIT_CORE: 0}
 KEPT_RIGHTS = (0, 1, 3, 4, 5, 6, 7, 8, 10)
 """The capabilities of a root in a container that a single user can have: for files, signals and ids."""
-INTERFACE_FD = 3
-SET_FLAGS, SET_ADDRESS, SET_NETMASK, IS_UP = 0x8914, 0x8916, 0x891C, 1
 SIGNALS_OF_PYTHON = (
     signal.SIGPIPE,
     signal.SIGXFSZ,
@@ -162,8 +158,7 @@ class Sandbox:
             try:
                 prepare()
                 signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps orphans at once
-                os.closerange(0, INTERFACE_FD)
-                os.closerange(INTERFACE_FD + 1, 1 << 30)
+                os.closerange(0, 1 << 30)
                 while True:
                     signal.pause()
             except BaseException as problem:
@@ -252,7 +247,6 @@ def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:
             Path(path).write_bytes(content)
     os.chroot(".")
     linux.change_root(root)
-    _add_address(machine.address)
 
 
 def _make_place(target: str, *, is_folder: bool) -> None:
@@ -260,19 +254,6 @@ def _make_place(target: str, *, is_folder: bool) -> None:
     os.makedirs(target if is_folder else os.path.dirname(target), exist_ok=True)
     if not os.path.exists(target):
         Path(target).touch()
-
-
-def _add_address(address: str) -> None:
-    """Lets programs find the node's address among its interfaces. No packet ever passes them."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-        fcntl.ioctl(control, SET_FLAGS, struct.pack("16sH22x", b"lo", IS_UP))
-        for request, value in ((SET_ADDRESS, address), (SET_NETMASK, "255.255.255.0")):
-            fcntl.ioctl(
-                control,
-                request,
-                struct.pack("16sHH4s16x", b"lo:1", socket.AF_INET, 0, socket.inet_aton(value)),
-            )
-        os.dup2(control.fileno(), INTERFACE_FD)
 
 
 def _become_program(

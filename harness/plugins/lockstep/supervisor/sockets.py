@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import select
 import socket
@@ -14,7 +13,8 @@ from typing import NamedTuple
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.addresses import ANY, Endpoint, InternetSocket, Ports, route
 from sunder.harness.plugins.lockstep.supervisor.clock import SECOND
-from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, Descriptors
+from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor, Descriptors, OpenFile
+from sunder.harness.plugins.lockstep.supervisor.interfaces import NetlinkSocket
 from sunder.harness.plugins.lockstep.supervisor.links import Links
 from sunder.harness.plugins.lockstep.supervisor.scheduler import (
     Blocking,
@@ -25,7 +25,7 @@ from sunder.harness.plugins.lockstep.supervisor.scheduler import (
     Thread,
 )
 from sunder.harness.plugins.lockstep.supervisor.tcp import Connections, TcpSocket
-from sunder.harness.plugins.lockstep.supervisor.tracee import RDX, RSI, Address, Long
+from sunder.harness.plugins.lockstep.supervisor.tracee import RDX, RSI, Address
 from sunder.harness.plugins.lockstep.supervisor.udp import Datagrams, UdpSocket
 
 SYN_ATTEMPTS = 7
@@ -37,7 +37,6 @@ PLUG = bytes(1 << 16)
 
 OF_KERNEL = (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO, socket.SO_TYPE, socket.SO_ACCEPTCONN)
 """The options that the Unix socket keeps."""
-GET_ADDRESS, GET_BROADCAST, GET_NETMASK = 0x8915, 0x8919, 0x891B
 NETLINK_ROUTE = 0
 CLOSE, DUP3 = 3, 292
 DOOR = "sockets/door"
@@ -58,15 +57,15 @@ class Sockets:
         self.ports = Ports[TcpSocket]()
         self.servers: dict[tuple[Node, int], Process] = {}
         """The process that has last begun to listen on each port."""
-        self.interfaces: dict[Node, int] = {}
-        """For each node, a real socket that can answer questions about its interfaces."""
         self._datagrams = Datagrams(scheduler, self.links)
         self._door = socket.create_server(DOOR, family=socket.AF_UNIX)
         """Programs connect here, so that the supervisor gets the other end of their socket."""
 
     def socket(self, thread: Thread, family: int, kind: int, protocol: int) -> int | None:
-        if family == socket.AF_UNIX or (family, protocol) == (socket.AF_NETLINK, NETLINK_ROUTE):
+        if family == socket.AF_UNIX:
             return None
+        if (family, protocol) == (socket.AF_NETLINK, NETLINK_ROUTE):
+            return self._descriptors.create(thread, NetlinkSocket(thread.process.local_id), kind)
         if family != socket.AF_INET:
             return -errno.EAFNOSUPPORT
         if kind & 15 == socket.SOCK_STREAM and protocol in (0, socket.IPPROTO_TCP):
@@ -78,7 +77,7 @@ class Sockets:
     def bind(self, thread: Thread, number: int, name: Address) -> int | None:
         descriptor = self._descriptors.find(thread, number)
         if not isinstance(own := descriptor.file, InternetSocket):
-            return None
+            return _leave_to_kernel(own)
         if own.local.port:
             return -errno.EINVAL
         self._bind(descriptor, Endpoint.read(thread, name))
@@ -120,7 +119,7 @@ class Sockets:
                 self._datagrams.connect(own, Endpoint.read(thread, name))
             return 0
         if not isinstance(own, TcpSocket):
-            return None
+            return _leave_to_kernel(own)
         if own.state == "failed" and own.is_reported:
             descriptor, own = self._renew(thread, number, descriptor, own)
         if own.state == "new":
@@ -134,9 +133,12 @@ class Sockets:
         return self._await_connection(descriptor, own)
 
     def getsockname(self, thread: Thread, number: int, name: Address, name_size: Address) -> int | None:
-        if not isinstance(own := self._descriptors.find(thread, number).file, InternetSocket):
+        if isinstance(own := self._descriptors.find(thread, number).file, NetlinkSocket):
+            own.write_own_name(thread, name, name_size)
+        elif isinstance(own, InternetSocket):
+            own.local.write(thread, name, name_size)
+        else:
             return None
-        own.local.write(thread, name, name_size)
         return 0
 
     def getpeername(self, thread: Thread, number: int, name: Address, name_size: Address) -> int | None:
@@ -152,7 +154,7 @@ class Sockets:
     ) -> int | None:
         own = self._descriptors.find(thread, number).file
         if not isinstance(own, InternetSocket) or (level == SOL_SOCKET and name in OF_KERNEL):
-            return None
+            return None if level == SOL_SOCKET else _leave_to_kernel(own)
         if level == socket.IPPROTO_IPV6:
             return -errno.ENOPROTOOPT
         own.options[level, name] = thread.memory.read(value, size) if size > 0 else b""
@@ -184,15 +186,6 @@ class Sockets:
             content = own.options.get((level, name), usual)
         thread.memory.write(value, content[:room])
         thread.memory.pack("i", size, len(content[:room]))
-        return 0
-
-    def ioctl(self, thread: Thread, number: int, request: int, argument: Long) -> int | None:
-        """Answers the questions about interfaces that a Unix socket does not understand."""
-        if request not in (GET_ADDRESS, GET_BROADCAST, GET_NETMASK):
-            return None
-        thread.memory.write(
-            argument, fcntl.ioctl(self.interfaces[thread.node], request, thread.memory.read(argument, 40))
-        )
         return 0
 
     def _bind(self, descriptor: Descriptor, wanted: Endpoint) -> None:
@@ -268,6 +261,11 @@ class Sockets:
             yield from descriptor.await_events(select.POLLOUT, errno.EINPROGRESS)
         client.is_reported = True
         return -(client.take_error(descriptor) or errno.ECONNABORTED) if client.state == "failed" else 0
+
+
+def _leave_to_kernel(file: OpenFile) -> int | None:
+    """A netlink socket accepts any name and option instead, because the kernel has only a Unix socket for it."""
+    return 0 if isinstance(file, NetlinkSocket) else None
 
 
 def _tell_peer(thread: Thread, value: Address) -> int:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from operator import itemgetter
 
 from sunder.harness.plugins.lockstep.protocol import REQUEST
+from sunder.harness.plugins.lockstep.supervisor import interfaces
 from sunder.harness.plugins.lockstep.supervisor.clock import SPIN
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Modelled, Outcome, Thread
@@ -104,7 +105,7 @@ def build_table(kernel: Kernel, request: Callable[..., Outcome]) -> Table:
         52: ("getpeername", quiet(sockets.getpeername)),
         54: ("setsockopt", quiet(sockets.setsockopt)),
         55: ("getsockopt", quiet(sockets.getsockopt)),
-        16: ("ioctl", quiet(sockets.ioctl)),
+        16: ("ioctl", quiet(interfaces.ioctl)),
         **_all(KERNEL, shutdown=48, socketpair=53),
         # Files and folders
         2: ("open", turn(files.open, unless=files.only_reads)),

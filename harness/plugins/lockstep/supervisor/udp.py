@@ -30,11 +30,8 @@ class UdpSocket(InternetSocket, Invented):
         finally:
             if not self.inbox:
                 self.set_unreadable(descriptor)
-        done = transfer.scatter(thread, content)
         sender.write(thread, transfer.name, transfer.name_size)
-        if transfer.message:
-            thread.memory.pack("qi", transfer.message + 40, 0, socket.MSG_TRUNC if done < len(content) else 0)
-        return len(content) if transfer.flags & socket.MSG_TRUNC else done
+        return transfer.scatter_datagram(thread, content)
 
     def write(self, thread: Thread, descriptor: Descriptor, transfer: Transfer) -> int:
         target = Endpoint.read(thread, transfer.name) if transfer.name else self.remote

@@ -163,7 +163,7 @@ def test_after_a_fix_a_replay_names_the_changed_file_and_tries_several_seeds(fai
     file = failed / "tiny_store.py"
     file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
     printed = sunder("replay runs/latest --plugin tiny_store.py", failed, 1)
-    assert "its seed gives another run: /run/sunder/server.py, tiny_store.py" in printed
+    assert "its seed may give another run: /run/sunder/server.py, tiny_store.py" in printed
     assert "NOT REPRODUCED  0 of 5" in printed
 
 

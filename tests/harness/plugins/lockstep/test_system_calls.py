@@ -77,6 +77,18 @@ def test_a_program_that_gives_up_root_keeps_its_new_user_and_groups(
     assert (user, groups) == ("4", "3 5 7") and error.startswith("PermissionError")
 
 
+def test_setpriv_can_change_the_groups_after_the_user() -> None:
+    assert supervise("setpriv", "--reuid", "4", "--clear-groups", "true").status == 0
+
+
+def test_a_machine_has_its_address_on_eth0(capfd: pytest.CaptureFixture[str]) -> None:
+    code = (
+        "import os, socket as s; os.system('hostname -I'); print(s.if_nameindex(), s.if_nametoindex('eth0'))"
+    )
+    supervise(sys.executable, "-S", "-c", code)
+    assert capfd.readouterr().err.splitlines() == ["10.0.0.254 ", "[(1, 'lo'), (2, 'eth0')] 2"]
+
+
 def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
     subprocess.run(["cc", "-O1", "-xc", "-", "-o", tmp_path / "spin"], input=SPINNING, text=True, check=True)
     assert supervise(tmp_path / "spin").status == 7
