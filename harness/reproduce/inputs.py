@@ -116,6 +116,8 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         """
         kind = find_world(world)
         is_exact = kind.simulated or (kind.deterministic and world == self.settings.world)
+        # In simulated time, choosing the events was a part of the run. So its schedule alone has another timing.
+        is_exact &= not kind.simulates_time or bool(self.environment.get("scheduled"))
         history = None if is_exact else self._read_history()
         return self.schedule if history is None else pacing.order_schedule(self.schedule, history)
 

@@ -5,7 +5,7 @@ them fails, the checker says which operations prove the failure. The search keep
 only the other events.
 
 In containers and on hosts, the same schedule does not fail every time, so it gets several attempts. In the emulated
-machine, one attempt is enough.
+machine, one attempt is enough. In simulated time, each further attempt needs another seed.
 """
 
 import time
@@ -24,6 +24,7 @@ from sunder.harness.reproduce import confidence, rounds
 from sunder.harness.reproduce.in_simulator import GONE, difference
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.replaying import aim
+from sunder.harness.reproduce.reseeding import variant
 from sunder.harness.reproduce.shrinking import CONCURRENT_NS, Judged, Minimiser, Shrunk, disruptions_of, part
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -50,6 +51,7 @@ class Attempts:
     ) -> None:
         self.settings = settings
         self.is_deterministic = find_world(settings.world).deterministic
+        self.simulates_time = find_world(settings.world).simulates_time
         self.wanted = wanted
         self.count = 0
         self.doing = ""
@@ -66,6 +68,7 @@ class Attempts:
         self.count += 1
         self._show(lambda: f"attempt {self.count}: {self.doing}")
         repeated = rounds.repeat_schedule(aim(schedule, self.settings.world), self.settings.world)
+        complete |= self.simulates_time  # there, a lean run may have another timing than the regression test
         result = run_settings(self.settings, repeated, lean=not schedule.end and not complete)
         # Compare only the checker and the kind of anomaly. On real nodes, the same faults may affect another key.
         same = self.wanted[:2] in {failure[:2] for failure in result.failures}
@@ -150,7 +153,8 @@ def _failing_part(attempts: Attempts, source: Input, schedule: Schedule, until: 
     """Returns a small part of the schedule that fails on its own, or None if no part failed before the time `until`."""
     repeats = attempts.is_deterministic
     parts = list(_parts(schedule, source.anomaly(attempts.wanted), repeats=repeats))
-    for fewer in parts * (1 if repeats else TURNS):
+    turns = range(1 if repeats and not attempts.simulates_time else TURNS)
+    for fewer in (variant(each, attempts.settings.world, turn) for turn in turns for each in parts):
         if attempts.count and time.monotonic() > until:
             break
         attempts.doing = f"{len(fewer.events)} of {len(schedule.events)} operations and faults"

@@ -227,9 +227,9 @@ def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[
     changed = [name for name, digest in now.items() if then.get(name, digest) != digest]
     if changed:
         more = f" and {len(changed) - CHANGES_MAX} more" * (len(changed) > CHANGES_MAX)
-        screen.note(
-            f"changed since the original run, so its seed may give another run: {', '.join(changed[:CHANGES_MAX])}{more}"
-        )
+        is_same = result.recorded.trace == environment.get("trace")
+        effect = "but without any effect" if is_same else "so its seed may give another run"
+        screen.note(f"changed since the original run, {effect}: {', '.join(changed[:CHANGES_MAX])}{more}")
     return changed
 
 

@@ -93,7 +93,7 @@ def _read(path: Path) -> Iterator[str]:
 def _describe(line: str) -> str:
     """
     >>> _describe("2001500000000 n1 thread 7: futex")
-    '1.500000  n1 thread 7: futex'
+    '1.500000000  n1 thread 7: futex'
     """
     found = re.fullmatch(r"(\d{1,20}) (.*)", line := re.sub(r"[^ -~]", "?", line))
-    return f"{(int(found[1]) - BEGIN_NS) / 1e9:.6f}  {found[2]}" if found else line
+    return f"{(int(found[1]) - BEGIN_NS) / 1e9:.9f}  {found[2]}" if found else line

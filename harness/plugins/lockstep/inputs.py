@@ -1,10 +1,11 @@
-"""Sums up the files that a run has read. Its seed gives the same run only while they stay the same."""
+"""Sums up the files and variables that a run has read. Its seed gives the same run only while they stay the same."""
 
 from __future__ import annotations
 
 import os
 import re
 from contextlib import suppress
+from hashlib import sha256
 from importlib.util import source_from_cache
 from pathlib import Path
 
@@ -19,6 +20,20 @@ IRRELEVANT = re.compile(
     r"\.(dist|egg)-info/|/ld\.so\.cache$|\.pth$|/pyvenv\.cfg$|/__editable__|/\.git/|^/run/lockstep/"
 )
 
+OF_SESSION = re.compile(
+    r"_$|(OLD)?PWD$|SHLVL$|(COLOR)?TERM|COLUMNS$|LINES$|LS_COLORS$|PS\d$|TMUX|STY$|WINDOW|(WAYLAND_)?DISPLAY$|MAKE|MFLAGS$"
+    r"|(COV|DASK|DBUS|DOCKER|GNOME|KITTY|KONSOLE|MALLOC|PYTEST|SSH|VSCODE|XDG)_|PYTHON(?!PATH)|SUNDER_PARENT"
+)
+"""Matches the variables that only describe a terminal, or how sunder was started."""
+
+
+def list_variables() -> dict[str, str]:
+    """Returns the environment of hooks and clients. Even its size affects a run, because it moves objects in memory."""
+    kept = {name: value for name, value in os.environ.items() if not OF_SESSION.match(name)}
+    kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
+    kept |= {f"{library}_NUM_THREADS": "1" for library in ("MKL", "OMP", "OPENBLAS")}
+    return dict(sorted(kept.items()))
+
 
 def summarize(end: End) -> dict[str, str]:
     """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
@@ -30,6 +45,8 @@ def summarize(end: End) -> dict[str, str]:
     found = {
         group: xxh3_64_hexdigest("".join(sorted(each)).encode()) for group, each in sorted(groups.items())
     }
+    # One hash covers all variables, because that of a single password could be guessed.
+    found["the environment variables"] = sha256(repr(list_variables()).encode()).hexdigest()[:16]
     found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
 

@@ -24,6 +24,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The machine of the client program, if that is in an image."""
     hellos: dict[str, str] = {}
     """The `HELLOS` of the client programs in images."""
+    variables: dict[str, str]
+    """The environment of the programs that the controller starts."""
     schedule: bytes = b""
     lean: bool = False
     only_tries: bool = False

@@ -62,22 +62,6 @@ STALL_TURNS = (2_000, 400, 80)
 """A thread stalls in one of this many turns, and the seed chooses. Computing takes no time, so requests would hardly ever
 overlap without stalls."""
 
-LEFT_OUT = (
-    "PYTHON",
-    "DOCKER_",
-    "SSH_",
-    "PYTEST_",
-    "COV_",
-    "SUNDER_PARENT",
-    "OLDPWD",
-    "PWD",
-    "SHLVL",
-    "TERM",
-    "COLUMNS",
-    "LINES",
-)
-"""The variables that begin like this are not passed to the controller."""
-
 
 def record(
     world: ContainerWorld, test: Test, folder: Path | None, progress: Callable[[Progress], None] | None
@@ -128,6 +112,7 @@ def _ask(
         classes=classes,
         blueprints=_plan_nodes(world, test, project, folders),
         client=_plan_client(test),
+        variables=inputs.list_variables(),
         hellos=HELLOS,
         schedule=b"" if schedule is None else encode_schedule(schedule),
         lean=test.lean,
@@ -195,14 +180,9 @@ def _plan_controller(test: Test, shared: Path, folders: list[Path]) -> Start:
         Mount("/run/tmp"),
         Mount(messages.FOLDER, (str(shared),), writes_through=True),
     ]
-    environment = {name: value for name, value in sorted(os.environ.items()) if not name.startswith(LEFT_OUT)}
-    environment |= {
-        "TMPDIR": "/run/tmp",
+    environment = inputs.list_variables() | {
         "PYTHONPATH": os.pathsep.join(paths),
-        "PYTHONHASHSEED": "0",
-        "PYTHONDONTWRITEBYTECODE": "1",
         "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
-        "OPENBLAS_NUM_THREADS": "1",
     }
     calls = getattr(test.world, "preempt", 0)
     if not calls and Draws(test.seed).one_in(PREEMPTING_SEEDS, "preempts"):

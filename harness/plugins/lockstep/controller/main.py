@@ -59,6 +59,8 @@ class Inside(Lockstep):
 def main() -> None:
     shared = Path(messages.FOLDER)
     job = msgspec.msgpack.decode((shared / messages.JOB).read_bytes(), type=Job)
+    os.environ.clear()
+    os.environ.update(job.variables)
     try:
         answer = _answer(job, shared / messages.RUN)
     except UsageError as mistake:

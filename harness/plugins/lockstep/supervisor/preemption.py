@@ -18,7 +18,8 @@ STEPPED = signal.SIGTRAP << 8 | 0x7F
 PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
 """What a walk returns, unless the thread stops for another reason. Then it returns that status."""
 
-CYCLE_MAX = 300
+CYCLE_MIN, NS_FOR_EACH_STEP = 300, 200_000
+"""The search for a cycle takes one more step for each 0.2 ms that the thread has computed. So it costs about a tenth."""
 ARITHMETIC_FLAGS = 0x8D5
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
@@ -39,10 +40,11 @@ def examine(thread: Thread) -> int:
     other thread is not affected.
     """
     seen: list[tuple[int, ...]] = []
+    steps_max = CYCLE_MIN + thread.tracer.computed_ns // NS_FOR_EACH_STEP
     if thread.registers[NUMBER] >= 0:  # it is inside a system call
         return UNDECIDED
     while len(seen) < 2 or seen[-1] != seen[0]:
-        if len(seen) > CYCLE_MAX:
+        if len(seen) > steps_max:
             return UNDECIDED
         if (status := _step(thread)) != STEPPED:
             return status

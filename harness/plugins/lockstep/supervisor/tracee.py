@@ -66,6 +66,8 @@ class Tracer:
     def __init__(self) -> None:
         self.suspect = 0
         """The thread that `tick` has interrupted, because it may be waiting in a loop."""
+        self.computed_ns = 0
+        """The CPU time that it has used since its last stop."""
         self._early: dict[int, int] = {}
         """The statuses that arrived while another thread was awaited."""
         self._awaited = 0
@@ -113,7 +115,7 @@ class Tracer:
                 f"computes for {COMPUTE_NS_MAX / 1e9:g} s without a system call, perhaps to wait for another thread"
             )
         if state == "R" and used_ns > self._next_look_ns:
-            self.suspect, self._next_look_ns = tid, 4 * used_ns
+            self.suspect, self.computed_ns, self._next_look_ns = tid, used_ns, 4 * used_ns
             ptrace(INTERRUPT, tid, 0, 0)
 
 

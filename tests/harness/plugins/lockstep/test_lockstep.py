@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
 import shlex
 import shutil
 import signal
@@ -178,6 +179,24 @@ def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> N
 
 
 @pytest.mark.nightly
+def test_the_missing_fsync_of_the_go_example_is_found_replayed_and_shrunk(tmp_path: Path) -> None:
+    """Its client is a program in Go, whose timing depends even on the size of its environment."""
+    place = Path(shutil.copytree(ROOT / "examples/go-store", tmp_path / "kv"))
+    disk = place / "server/disk.go"
+    disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
+    subprocess.run(["make", "-s"], cwd=place, check=True)
+    run, replay, shrink = re.findall(
+        r"(?m)^sunder (\w+ .*--plugin kv.py.*?) +#", (place / "README.md").read_text()
+    )
+    assert "a second run gave the same history" in sunder(run, place, 1)
+    printed = sunder(replay, place, TMUX_PANE="%" * 99)
+    assert "REPRODUCED  byte for byte" in printed and "changed since" not in printed
+    assert "SHRUNK" in sunder(shrink, place)
+    assert 0 < (place / "test_loss.py").read_text().count("'f':") <= 20
+    assert "Lost write" in run_tests("test_loss.py", at=place).stdout
+
+
+@pytest.mark.nightly
 def test_branches_share_their_beginning(failed: Path) -> None:
     first = read_journal(failed / "runs/latest/history.jsonl.gz").events
     known = {*failed.glob("runs/*/*/history.jsonl.gz")}
@@ -214,7 +233,7 @@ def test_a_campaign_finds_and_shrinks_a_failure(place: Path, has_cluster: bool) 
         and len(json.loads(python("-m", "sunder", *replay.split(), "--dry-run", at=place).stdout)["ops"]) <= 3
     )
     printed = sunder(replay, place)
-    assert "REPRODUCED" in printed and "changed since" not in printed
+    assert "REPRODUCED" in printed and "another run" not in printed
 
 
 @pytest.mark.slow
@@ -238,7 +257,7 @@ def test_the_first_difference_between_two_runs_is_shown(failed: Path) -> None:
     trace = next(failed.glob("runs/*/*Z-1")) / TRACE
     trace.write_bytes(gzip.compress(b"2000000000000 n9 sends to n1\n"))
     printed = sunder(words, failed, exits.HARNESS_ERROR)
-    assert "differ in step 1." in printed and "first   0.000000  n9 sends to n1" in printed
+    assert "differ in step 1." in printed and "first   0.000000000  n9 sends to n1" in printed
 
 
 @pytest.mark.slow
