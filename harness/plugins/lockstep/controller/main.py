@@ -24,7 +24,7 @@ from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.test import Test
 from sunder.harness.plugins.lockstep import messages, own_classes
 from sunder.harness.plugins.lockstep.controller.clients import ImagePrograms
-from sunder.harness.plugins.lockstep.controller.loop import Loop
+from sunder.harness.plugins.lockstep.controller.hashes import Loop, number_objects
 from sunder.harness.plugins.lockstep.controller.machines import Machines, SimulatedNodes
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.messages import Answer, Event, Job
@@ -78,6 +78,7 @@ def _answer(job: Job, folder: Path) -> Answer:
     # From here on, the run must not depend on what loading the code has done, such as compiling it.
     ask("begin", test.seed)
     random.seed(test.seed)
+    number_objects()
     gc.collect()
     gc.freeze()
     cluster = Cluster.open(test, folder)

@@ -80,6 +80,33 @@ def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(pla
     )
 
 
+DRIVER_WITH_A_SET = """
+import os, time, tiny_store
+
+class Server:
+    def __init__(self, delay): self.delay = delay
+
+OTHERS = [Server(0) for _ in os.listdir()]  # they move all later objects
+
+class Client(tiny_store.Client):
+    def read(self, key):
+        time.sleep(next(iter({Server(n / 1000) for n in range(20)})).delay)
+        return super().read(key)
+
+class Own(tiny_store.Tiny):
+    client = Client
+"""
+
+
+@pytest.mark.slow
+def test_a_driver_repeats_although_it_keeps_objects_in_a_set(place: Path) -> None:
+    (place / "own.py").write_text(DRIVER_WITH_A_SET)
+    sunder(f"{RUN.replace('tiny_store', 'own')} --nodes 1 --time 1s --nemesis none", place)
+    for number in range(50):
+        (place / f"other{number}").touch()
+    assert "byte for byte" in sunder("replay runs/latest --plugin own.py", place)
+
+
 @pytest.mark.slow
 def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
     _, printed = failure
