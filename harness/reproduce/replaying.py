@@ -225,6 +225,8 @@ def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[
     then: Any = environment.get("inputs") if type(environment.get("inputs")) is dict else {}
     now: dict[str, str] = result.recorded.environment.get("inputs", {})
     changed = [name for name, digest in now.items() if then.get(name, digest) != digest]
+    if then.keys() - now.keys():  # a file may have moved
+        changed += [name for name in now if name not in then]
     if changed:
         more = f" and {len(changed) - CHANGES_MAX} more" * (len(changed) > CHANGES_MAX)
         is_same = result.recorded.trace == environment.get("trace")

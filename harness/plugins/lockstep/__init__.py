@@ -28,7 +28,8 @@ Weak spots
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
 * A driver may act differently if it orders objects by address. Only those in Python get numbers instead, and not under
   faults on clients.
-* Without a trap for `cpuid`, programs see the real processor. `rdrand` never traps: it is only hidden.
+* Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
+  generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. In a thread that blocks this signal, the kernel then removes its handler.
 * An unreadable sector does not affect a mapped file, and no permissions are checked.
 """

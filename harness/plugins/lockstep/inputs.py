@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import sha256
 from importlib.util import source_from_cache
 from pathlib import Path
 
+from msgspec.json import encode
+from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
 import sunder
-from sunder.harness.plugins.lockstep.protocol import CONTROLLER, End
+from sunder.harness.plugins.lockstep.protocol import CONTROLLER, Blueprint, End
 
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
 JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
@@ -49,6 +52,15 @@ def summarize(end: End) -> dict[str, str]:
     found["the environment variables"] = sha256(repr(list_variables()).encode()).hexdigest()[:16]
     found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
+
+
+def hash_services(blueprints: Mapping[str, Blueprint]) -> dict[str, str]:
+    """Returns a hash of how each image starts. It leaves out paths of this machine, and the ID that each build changes."""
+    return {
+        f"the service {name}": sha256(encode(replace(each, mounts=(), software={}))).hexdigest()[:16]
+        for name, each in blueprints.items()
+        if each.entrypoint is not None
+    }
 
 
 def _find_source(path: str, digest: str) -> tuple[str, str]:

@@ -73,20 +73,23 @@ def record(
             progress(event)
 
     with scratch.folder("lockstep") as exchange:
-        answer, end = _ask(world, test, exchange, hear)
+        answer, end, job = _ask(world, test, exchange, hear)
         if folder is not None:
             own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
             shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
             shutil.copy(exchange / protocol.TRACE, folder)
     assert answer.recorded is not None
-    environment = {**answer.recorded.environment, "inputs": inputs.summarize(end)}
+    environment = {
+        **answer.recorded.environment,
+        "inputs": inputs.summarize(end) | inputs.hash_services(job.blueprints),
+    }
     return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment)
 
 
 def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
     """Does what `World.try_database` does."""
     with scratch.folder("lockstep") as exchange:
-        answer, _ = _ask(
+        answer, *_ = _ask(
             world, test, exchange, lambda step: isinstance(step, tuple) and tell(*step), only_tries=True
         )
     return answer.workloads
@@ -99,7 +102,7 @@ def _ask(
     hear: Callable[[Event], object],
     *,
     only_tries: bool = False,
-) -> tuple[Answer, End]:
+) -> tuple[Answer, End, Job]:
     if found := launch.find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: {doctor.OTHER_WORLDS}")
     import_module(PROGRAM)  # the controller cannot keep what it compiles
@@ -133,7 +136,7 @@ def _ask(
     answer = msgspec.msgpack.decode((shared / messages.ANSWER).read_bytes(), type=Answer)
     if answer.mistake or answer.problem:
         raise UsageError(answer.mistake) if answer.mistake else NodeProblem(answer.problem)
-    return answer, end
+    return answer, end, job
 
 
 def _plan_nodes(

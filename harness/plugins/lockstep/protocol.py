@@ -92,5 +92,9 @@ class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
     conditions: dict[str, str] = {}
     """The services that must start first, each with its condition in `depends_on`."""
     health_check: tuple[str, ...] = ()
+    temporary: tuple[str, ...] = ()
+    """The folders in memory, which are empty at each start."""
+    volumes: tuple[str, ...] = ()
+    """The paths that keep their content, even if they are inside such a folder."""
     restart: str = "no"
     """When the program starts again after it has exited by itself, such as `always` or `on-failure:3`."""

@@ -13,7 +13,17 @@ from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.nodes.programs import PATH
 
-UNMODELLED = ("devices", "network_mode", "pid", "ipc", "volumes_from", "extra_hosts", "post_start", "gpus")
+UNMODELLED = (
+    "devices",
+    "network_mode",
+    "pid",
+    "ipc",
+    "volumes_from",
+    "extra_hosts",
+    "post_start",
+    "pre_stop",
+    "gpus",
+)
 """The settings of a service that would change what its programs see. Limits, ports and rights do not."""
 
 
@@ -45,7 +55,9 @@ def plan_service(service: Service, project: Project) -> Blueprint:
     }
     health: dict[str, list[str]] = image.get("Healthcheck") or {}
     test: list[str] = service.get("healthcheck", {}).get("test") or health.get("Test") or ["NONE"]
-    kind, *check = test
+    kind, *check = ["NONE"] if service.get("healthcheck", {}).get("disable") else test
+    volumes = {each["target"]: each["type"] for each in service.get("volumes", ())}
+    volumes |= {each.partition(":")[0]: "tmpfs" for each in service.get("tmpfs", ())}
     folder = service.get("working_dir") or image.get("WorkingDir") or "/"
     return Blueprint(
         mounts=(
@@ -63,6 +75,8 @@ def plan_service(service: Service, project: Project) -> Blueprint:
         aliases=tuple(alias for each in networks for alias in each.get("aliases", ())),
         conditions={name: how["condition"] for name, how in service.get("depends_on", {}).items()},
         health_check=("/bin/sh", "-c", *check) if kind == "CMD-SHELL" else (*check,),
+        temporary=("/dev/shm", *(path for path, how in volumes.items() if how == "tmpfs")),
+        volumes=tuple(path for path, how in volumes.items() if how != "tmpfs"),
         restart=_read_restart(service),
     )
 

@@ -30,6 +30,8 @@ from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
 
 LOOK_S = 0.2
+DEPENDENCY_SHARE = 0.8
+"""The share of its time to start that a service may wait for another one."""
 NO_DATA = "sunder does not know the directory of the database's files: add `data` to the database's class"
 RESOLVER = {
     "/etc/nsswitch.conf": b"passwd: files\ngroup: files\nhosts: files\nservices: files\nprotocols: files\n",
@@ -76,8 +78,7 @@ class Machines(Provider):
         await made.write_files()
         if blueprint.entrypoint is not None:
             for other, condition in blueprint.conditions.items():
-                while not await self._meets(other, condition):
-                    await asyncio.sleep(LOOK_S)
+                await self._await_service(node, other, condition, program.start_seconds * DEPENDENCY_SHARE)
             await made.launch()
         self._made[node] = made
         return made
@@ -86,6 +87,16 @@ class Machines(Provider):
         await asyncio.gather(*self._starting)
         for name in self.other_logs:
             await self._meets(name, "service_completed_successfully")
+
+    async def _await_service(self, waiting: str, name: str, condition: str, limit_s: float) -> None:
+        began = time.monotonic()
+        while not await self._meets(name, condition):
+            if (waited_s := time.monotonic() - began) > limit_s:
+                log = await self._made[name].log_end() if name in self._made else "it has not started"
+                raise NotReady(
+                    f"{waiting} depends on {name}, which has not met `{condition}` after {limit_s:g} s; {log}."
+                )
+            await asyncio.sleep(max(LOOK_S, waited_s / 10))
 
     async def _meets(self, name: str, condition: str) -> bool:
         """Whether a service meets a condition of `depends_on`. Raises NotReady if it has failed."""

@@ -132,12 +132,22 @@ class SimulatedNode(RunningNode):
         command = self.make_command(
             words, {SDK_OUTPUT: f"{ASSERTIONS}/start-{self._launches}", **self.environment}
         )
+        self._empty_temporary_folders()
         self.job, self.pid = ask("start", self.name, command, True, entrypoint is not None)
         self._version = self.environment.get(VERSION, "")
         if self.blueprint.restart != "no" and self._restarter is not asyncio.current_task():
             self._cancel_restarts()
             self._restarter = asyncio.create_task(self._restart_after_exits())
         return True
+
+    def _empty_temporary_folders(self) -> None:
+        blueprint, data = self.blueprint, PurePosixPath(self.program.directory)
+        lasting = (FOLDER, *blueprint.volumes, *blueprint.files, *self.program.files)
+        for folder in blueprint.temporary:
+            kept = [each for each in lasting if PurePosixPath(each).is_relative_to(folder)]
+            if data.is_relative_to(folder) and not any(map(data.is_relative_to, kept)):
+                ask("wipe", self.name)  # the journal of the disk must know
+            ask("empty_folder", self.name, folder, kept)
 
     @property
     def will_restart(self) -> bool:

@@ -3,7 +3,7 @@
 Its files, in the order in which to read them:
 
     linux, tracee                        call the real kernel, and hold one thread
-    clock, processor                     the time and the processor that programs see
+    clock, processor, entropy            the time and the processor that programs see
     scheduler                            nodes, processes and threads, and who runs next
     syscalls, kernel                     the table of all system calls, and the parts that model them:
       time, futexes, processes, signals

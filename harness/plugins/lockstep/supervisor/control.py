@@ -144,6 +144,19 @@ class Control:
         if is_input:
             self._given.append((name, path, xxh3_64_hexdigest(content)))
 
+    def empty_folder(self, name: str, path: str, kept: list[str]) -> None:
+        """Deletes all that a folder has, except these paths."""
+        folder = _make_folders(self._nodes[name], path)
+        try:
+            for below, folders, files, fd in os.fwalk(dir_fd=folder, topdown=False):
+                for each in (*files, *folders):
+                    if not any(map(Path(path, below, each).is_relative_to, kept)):
+                        with suppress(OSError):  # it has something that is kept
+                            is_folder = stat.S_ISDIR(os.lstat(each, dir_fd=fd).st_mode)
+                            (os.rmdir if is_folder else os.unlink)(each, dir_fd=fd)
+        finally:
+            os.close(folder)
+
     def read_file(self, name: str, path: str, offset: int = 0) -> bytes:
         with open(
             linux.open_in_root(self._nodes[name].root, path, os.O_NONBLOCK | os.O_NOFOLLOW), "rb"

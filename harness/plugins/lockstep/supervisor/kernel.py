@@ -32,7 +32,7 @@ class Kernel:
         self.descriptors = Descriptors(scheduler, regular)
         self.sockets = Sockets(scheduler, self.descriptors)
         self.files = Files(self.descriptors, regular, self.metadata, ProcFiles(scheduler, self.sockets.ports))
-        self.processes = Processes(scheduler, self.futexes, self.files, self.tracer)
+        self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
         self.polling = Polling(scheduler, self.descriptors)
         self.signals = Signals(scheduler, self.time, self.processes, self.descriptors)
         self.points: dict[Node, Points] = {}

@@ -12,7 +12,14 @@ from xxhash import xxh3_64
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import PAGE_BYTES
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Thread
-from sunder.harness.plugins.lockstep.supervisor.tracee import FLAGS, INTERRUPTION, NUMBER, RIP, SINGLESTEP
+from sunder.harness.plugins.lockstep.supervisor.tracee import (
+    ARITHMETIC_FLAGS,
+    FLAGS,
+    INTERRUPTION,
+    NUMBER,
+    RIP,
+    SINGLESTEP,
+)
 
 STEPPED = signal.SIGTRAP << 8 | 0x7F
 PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
@@ -20,7 +27,6 @@ PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
 
 CYCLE_MIN, NS_FOR_EACH_STEP = 300, 200_000
 """The search for a cycle takes one more step for each 0.2 ms that the thread has computed. So it costs about a tenth."""
-ARITHMETIC_FLAGS = 0x8D5
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
 
@@ -54,7 +60,9 @@ def examine(thread: Thread) -> int:
         return status
     if _hash_memory(thread) != memory or _read_state(thread) != seen[0]:
         return UNDECIDED
-    status = walk(thread, seen.index(min(seen)))
+    cycle, least = seen[:-1], min(seen)
+    starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
+    status = walk(thread, min(starts, key=lambda at: cycle[at:] + cycle[:at]))
     return SPINNING if status == PREEMPTED else status
 
 

@@ -8,8 +8,8 @@ import struct
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from sunder.harness.plugins.lockstep.supervisor import clock, linux, processor
-from sunder.harness.plugins.lockstep.supervisor.descriptors import draw_bytes, forget_all
+from sunder.harness.plugins.lockstep.supervisor import clock, entropy, linux, processor
+from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptors, draw_bytes, forget_all
 from sunder.harness.plugins.lockstep.supervisor.files import Files
 from sunder.harness.plugins.lockstep.supervisor.futexes import Futexes
 from sunder.harness.plugins.lockstep.supervisor.scheduler import (
@@ -37,7 +37,8 @@ from sunder.harness.plugins.lockstep.supervisor.tracee import (
 )
 
 OPEN, CLOSE, MMAP, CLONE = 2, 3, 9, 56
-MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_FIXED_NOREPLACE, PROT_WRITE = 1, 0x20, 0x40, 0x100000, 2
+MAP_SHARED, MAP_ANONYMOUS, MAP_32BIT, MAP_FIXED_NOREPLACE = 1, 0x20, 0x40, 0x100000
+PROT_WRITE, PROT_EXEC = 2, 4
 MAY_MOVE, MOVE_TO = 1, 2
 AT_HWCAP, AT_RANDOM, AT_HWCAP2, AT_SYSINFO_EHDR, AT_MINSIGSTKSZ = 16, 25, 26, 33, 51
 AUXILIARY = {AT_HWCAP: processor.FEATURES, AT_HWCAP2: 0, AT_SYSINFO_EHDR: clock.VDSO, AT_MINSIGSTKSZ: 12288}
@@ -45,9 +46,11 @@ AUXILIARY = {AT_HWCAP: processor.FEATURES, AT_HWCAP2: 0, AT_SYSINFO_EHDR: clock.
 
 
 class Processes:
-    def __init__(self, scheduler: Scheduler, futexes: Futexes, files: Files, tracer: Tracer) -> None:
+    def __init__(
+        self, scheduler: Scheduler, futexes: Futexes, files: Files, descriptors: Descriptors, tracer: Tracer
+    ) -> None:
         self._scheduler, self._futexes, self._tracer = scheduler, futexes, tracer
-        self._files = files
+        self._files, self._descriptors = files, descriptors
         self.hides_processor = processor.can_trap_cpuid()
         self.on_program: list[Callable[[Process], None]] = []
         """Functions that are called when a process begins, or starts another program."""
@@ -100,6 +103,9 @@ class Processes:
         self._map_clock(thread)
         if self.hides_processor:
             thread.inject(thread.memory, linux.ARCH_PRCTL, linux.ARCH_SET_CPUID, 0)
+        else:
+            with suppress(PermissionError), open(f"/proc/{process.pid}/exe", "rb") as program:
+                entropy.patch(process, program.fileno())
         self._describe_machine(thread)
         self._free_vfork_parent(process)
         self._announce(process)
@@ -231,9 +237,12 @@ class Processes:
             self._files.notice_mapping(
                 thread, number, is_writable=bool(flags & MAP_SHARED and rights & PROT_WRITE)
             )
-        if address or flags & MAP_32BIT:
-            return None
-        return thread.execute({RDI: _reserve(thread.process, size)})
+        changes = {} if address or flags & MAP_32BIT else {RDI: _reserve(thread.process, size)}
+        if rights & PROT_EXEC and not (flags & MAP_ANONYMOUS or self.hides_processor):
+            result = thread.execute(changes)
+            entropy.patch(thread.process, self._descriptors.find(thread, number).fd)
+            return result
+        return thread.execute(changes) if changes else None
 
     def mremap(self, thread: Thread, address: Address, old: Long, new: Long, flags: int) -> int | None:
         self.shmat(thread)

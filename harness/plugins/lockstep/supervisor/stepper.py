@@ -217,7 +217,8 @@ class Stepper:
 
     def _notice_signal(self, thread: Thread, number: int) -> str:
         clock, points = thread.node.clock, self._kernel.points.get(thread.node)
-        if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock):
+        random = self._scheduler.get_stream("rdrand", thread.node.name)
+        if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock, random):
             if clock.page[READINGS_LEFT] > 0:
                 return ""
             thread.call = self._scheduler.give_way(thread)

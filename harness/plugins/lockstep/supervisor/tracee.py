@@ -39,6 +39,7 @@ RBX, R10, R9, R8, RAX, RCX, RDX, RSI, RDI, NUMBER, RIP, FLAGS, RSP = (
     19,
 )
 ARGUMENTS = (RDI, RSI, RDX, R10, R8, R9)
+ARITHMETIC_FLAGS = 0x8D5
 
 RESTART, RESTART_UNLESS_HANDLED = -512, -514
 """The kernel's results for a call that a signal has interrupted. It repeats the call, or returns EINTR. After a signal

@@ -22,6 +22,7 @@ from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import HOME
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence, tag_of
+from sunder.nemeses.process import PowerLoss
 
 WITH_FUSE = {
     "power": "SIGKILL, then a FUSE file system drops or tears a random subset of the unsynced writes",
@@ -122,11 +123,21 @@ class Disks(Mechanism):
         hit = [self.nodes[name] for name in fault.nodes] if tag_of(fault) in WHOLE_DISK else []
         missed = next(filter(None, await concurrently(map(_missed_files, hit))), "")
         evidence = await self._faults.inject(fault)
+        if isinstance(fault, PowerLoss) and not (evidence.verified or missed):
+            missed = await self._explain_empty(hit)
         return (
             msgspec.structs.replace(evidence, after={**evidence.after, UNCONFIRMED: missed})
             if missed
             else evidence
         )
+
+    async def _explain_empty(self, nodes: list[RunningNode]) -> str:
+        """Says that these nodes have stored nothing, or returns "". They may keep their data where no fault reaches it."""
+        for node in nodes:
+            files = (await self._ask(node.name, "digests"))["files"]
+            if not all(each.startswith("0 bytes") for each in files.values()):
+                return ""
+        return f"nothing was stored in {nodes[0].program.directory}" if nodes else ""
 
     async def _install(self, node: RunningNode) -> None:
         """Copies the file system's program to the node, and creates its directories."""

@@ -11,7 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
@@ -199,8 +199,10 @@ def test_after_a_fix_a_replay_names_the_changed_file_and_tries_several_seeds(fai
 def test_a_failure_shrinks_to_a_test_that_fails_until_the_fix(failed: Path) -> None:
     assert "SHRUNK" in sunder("shrink runs/latest --plugin tiny_store.py --emit test_loss.py", failed)
     assert "Lost write" in run_tests("test_loss.py", at=failed).stdout
-    file = failed / "tiny_store.py"
-    file.write_text(file.read_text().replace("(syncs and os.fsync(log))", "os.fsync(log)"))
+    code = (file := failed / "tiny_store.py").read_text()
+    file.write_text(code.replace("{self.data}", "/dev/shm"))  # this only hides the data from the power loss
+    assert "so this test proves nothing" in run_tests("test_loss.py", at=failed).stdout
+    file.write_text(code.replace("(syncs and os.fsync(log))", "os.fsync(log)"))
     fixed = run_tests("-s", "test_loss.py", at=failed)
     assert "with 5 seeds" in " ".join(fixed.stderr.split()) and "1 passed" in fixed.stdout, fixed.stdout
 
@@ -377,25 +379,51 @@ def test_the_race_of_a_compose_project_is_found(tmp_path: Path) -> None:
     assert "Counter too low" in sunder(words, place, 1, PYTHON=node_image())
 
 
-RESTARTING = """
-services:
-  controller:
-    image: IMAGE
-    restart: on-failure
-    volumes: [./tiny_store.py:/server.py]
-    entrypoint: [sh, -c, 'mkdir /1 || mkdir /2 && exit 3; mkdir /3 && limit="timeout 1.5"; $$limit python3 -S /server.py - /1 True']
-"""
-"""The node fails twice before it serves, and once more during the run."""
+def write_project(place: Path, script: str, others: Mapping[str, object] = {}, **settings: object) -> str:
+    """Writes a compose file whose node runs this shell script, in which SERVE starts the server. Returns a command."""
+    script = script.replace("SERVE", "python3 -S /server.py - /1 True")
+    node = {
+        "image": node_image(),
+        "volumes": ["./tiny_store.py:/server.py"],
+        "entrypoint": ["sh", "-c", script],
+    }
+    (place / "compose.yaml").write_text(json.dumps({"services": {"controller": node | settings, **others}}))
+    (place / "own.py").write_text(
+        "import tiny_store\nclass Client(tiny_store.Client):\n    port = tiny_store.PORT\n"
+    )
+    return "run --client own.py --compose compose.yaml --world lockstep --time 3s --rate 20 --seed 1"
 
 
 @pytest.mark.docker
 @needs_compose
 def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(place: Path) -> None:
-    (place / "compose.yaml").write_text(RESTARTING.replace("IMAGE", node_image()))
-    (place / "own.py").write_text(
-        "import tiny_store\nclass Client(tiny_store.Client):\n    port = tiny_store.PORT\n"
-    )
-    words = "run --client own.py --compose compose.yaml --world lockstep --nemesis none --time 3s --rate 20 --seed 1"
-    printed = sunder(words, place, 1)
+    """The node fails twice before it serves, and once more during the run."""
+    script = "mkdir /1 || mkdir /2 && exit 3; mkdir /3 && exec timeout 1.5 SERVE; SERVE"
+    printed = sunder(f"{write_project(place, script, restart='on-failure')} --nemesis none", place, 1)
     assert "crashes" in printed and "exit status 124" in printed and "exit status 3" not in printed
     assert str(read_run(place)["controller.log"]).count("the store is ready") == 2
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
+def test_a_tmpfs_is_empty_after_a_restart_and_a_replay_names_the_mended_service(place: Path) -> None:
+    (place / "faults.yaml").write_text("- {at: 1.5s, fault: kill, nodes: controller, for: 0.2s}")
+    assert "Lost write" in sunder(
+        f"{write_project(place, 'SERVE', tmpfs='/1')} --faults faults.yaml", place, 1
+    )
+    write_project(place, "mkdir -p /1; SERVE")
+    printed = sunder("replay runs/latest --plugin own.py --compose compose.yaml", place, 1)
+    assert "the service controller" in printed and "NOT REPRODUCED  0 of 5" in printed
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
+def test_a_dependency_that_never_gets_healthy_ends_the_run(place: Path) -> None:
+    sick = {"image": node_image(), "entrypoint": ["sleep", "infinity"], "healthcheck": {"test": "false"}}
+    words = write_project(
+        place, "SERVE", {"sick": sick}, depends_on={"sick": {"condition": "service_healthy"}}
+    )
+    printed = sunder(f"{words} --nemesis none --roles controller=node,sick=other", place, exits.HARNESS_ERROR)
+    assert "controller depends on sick, which has not met `service_healthy`" in printed

@@ -23,7 +23,7 @@ void *set(void *_) { usleep(1000); is_set = 1; return 0; }
 int main() {
   pthread_t thread;
   pthread_create(&thread, 0, set, 0);
-  while (!is_set) {}
+  while (!is_set) { for (count = 0; count < 100; count++) {} }
   return 7;
 }
 """
@@ -75,6 +75,25 @@ def test_a_program_that_gives_up_root_keeps_its_new_user_and_groups(
     supervise(sys.executable, "-S", "-c", code)
     user, groups, *_, error = capfd.readouterr().err.splitlines()
     assert (user, groups) == ("4", "3 5 7") and error.startswith("PermissionError")
+
+
+ENTROPY = """
+#include <cstdio>
+#include <random>
+int main() { std::random_device device; printf("%u %u\\n", device(), device()); }
+"""
+
+
+@pytest.mark.parametrize("linking", ["-static-libstdc++", "-O0"], ids=["in the program", "in a library"])
+def test_the_seed_decides_what_rdrand_returns(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], linking: str
+) -> None:
+    subprocess.run(
+        ["c++", linking, "-xc++", "-", "-o", tmp_path / "draw"], input=ENTROPY, text=True, check=True
+    )
+    assert [supervise(tmp_path / "draw", seed=seed).status for seed in (1, 1, 2)] == [0, 0, 0]
+    first, again, other = capfd.readouterr().err.splitlines()
+    assert first == again != other and len({*first.split()}) == 2
 
 
 def test_setpriv_can_change_the_groups_after_the_user() -> None:
