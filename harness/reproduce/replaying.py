@@ -33,7 +33,7 @@ from sunder.history.op import NEMESIS
 from sunder.nemeses.fault import FAMILY_OF
 from sunder.nemeses.schedule import Schedule, aimed_at_leader
 
-SEEDS_AFTER_CHANGE = 5
+SEEDS_AFTER_PASS = 5
 """How many seeds a schedule gets if its own one no longer fails. After any change, a seed of real programs gives another run."""
 
 CHANGES_MAX = 5
@@ -84,11 +84,11 @@ def replay(
         # The cause may be something that no hash covers, such as a variable.
         may_have_failed = source.result is None or source.result.verdict is Valid.INVALID
         is_doubtful = world.simulates_time and may_have_failed and first.verdict is not Valid.INVALID
-        if is_doubtful and times < SEEDS_AFTER_CHANGE:
+        if is_doubtful and times < SEEDS_AFTER_PASS:
             screen.note(
-                f"one seed that passes proves nothing: trying the schedule with {SEEDS_AFTER_CHANGE} seeds"
+                f"one seed that passes proves nothing: trying the schedule with {SEEDS_AFTER_PASS} seeds"
             )
-        yield from map(attempt, range(1, max(times, SEEDS_AFTER_CHANGE * is_doubtful)))
+        yield from map(attempt, range(1, max(times, SEEDS_AFTER_PASS * is_doubtful)))
 
     result = _compare(source, attempts())
     assert result.attempts is not None

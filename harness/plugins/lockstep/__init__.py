@@ -26,8 +26,8 @@ Weak spots
 * A thread that waits in a loop must make a system call, or repeat its state exactly. A loop that counts ends the run.
 * A race between two plain instructions is found only within some thousand instructions after a system call.
 * A seed belongs to one version of all files that the run reads. The run folder has their hashes.
-* A driver may act differently if it orders objects by address. Only those in Python get numbers instead, and not under
-  faults on clients.
+* A driver may act differently if it orders objects by address. Objects in Python get numbers instead, but only if
+  their class was imported with the plugin, and not under faults on clients.
 * Without a trap for `cpuid`, programs see the real processor. `rdrand` is then patched in memory, but not in
   generated code.
 * `cpuid` and `rdtsc` trap as SIGSEGV. In a thread that blocks this signal, the kernel then removes its handler.

@@ -24,7 +24,8 @@ IRRELEVANT = re.compile(
 )
 
 OF_SESSION = re.compile(
-    r"_$|(OLD)?PWD$|SHLVL$|(COLOR)?TERM|COLUMNS$|LINES$|LS_COLORS$|PS\d$|TMUX|STY$|WINDOW|(WAYLAND_)?DISPLAY$|MAKE|MFLAGS$"
+    r"(_|(OLD)?PWD|SHLVL|(COLOR)?TERM|TERM_(PROGRAM|SESSION)\w*|COLUMNS|LINES|LS_COLORS|PS\d|TMUX(_PANE)?|STY)$"
+    r"|(WINDOW(ID)?|(WAYLAND_)?DISPLAY|MAKE(FLAGS|LEVEL|_TERM\w+)|MFLAGS)$"
     r"|(COV|DASK|DBUS|DOCKER|GNOME|KITTY|KONSOLE|MALLOC|PYTEST|SSH|VSCODE|XDG)_|PYTHON(?!PATH)|SUNDER_PARENT"
 )
 """Matches the variables that only describe a terminal, or how sunder was started."""
@@ -54,12 +55,12 @@ def summarize(end: End) -> dict[str, str]:
     return found if end.hides_processor else found | {"the processor": _read_processor()}
 
 
-def hash_services(blueprints: Mapping[str, Blueprint]) -> dict[str, str]:
+def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
     """Returns a hash of how each image starts. It leaves out paths of this machine, and the ID that each build changes."""
     return {
         f"the service {name}": sha256(encode(replace(each, mounts=(), software={}))).hexdigest()[:16]
         for name, each in blueprints.items()
-        if each.entrypoint is not None
+        if each is not None and each.entrypoint is not None
     }
 
 

@@ -47,7 +47,7 @@ from sunder.harness.plugins.lockstep.protocol import (
     Mount,
     Start,
 )
-from sunder.harness.worlds.client_programs.client import HELLOS, ClientProgram, split_command
+from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.programs import Programs
@@ -81,7 +81,8 @@ def record(
     assert answer.recorded is not None
     environment = {
         **answer.recorded.environment,
-        "inputs": inputs.summarize(end) | inputs.hash_services(job.blueprints),
+        "inputs": inputs.summarize(end)
+        | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
     }
     return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment)
 
@@ -116,7 +117,7 @@ def _ask(
         blueprints=_plan_nodes(world, test, project, folders),
         client=_plan_client(test),
         variables=inputs.list_variables(),
-        hellos=HELLOS,
+        hellos=list_hellos(),
         schedule=b"" if schedule is None else encode_schedule(schedule),
         lean=test.lean,
         only_tries=only_tries,

@@ -28,6 +28,8 @@ OWN = ("dev", "proc", "run", "sys", "tmp", "var", "lost+found")
 PROGRAMS = f"{HOME}/bin"
 """The folder with links to those programs of this machine that are outside the usual PATH."""
 
+FORMAT = 2
+"""Increase this if packages are unpacked in another way, so that the cache gets new layers."""
 DESCRIPTION = "description.json"
 INSTALLED = Path("/var/lib/dpkg/status")
 PYTHON, MODULES = "/usr/bin/python3", "usr/lib/python3/dist-packages"
@@ -175,7 +177,7 @@ def _unpack_packages(packages: Sequence[str]) -> Layer:
         software, users = _unpack_debian(debian, downloads, files) if debian else ({}, [])
         return Layer(software=software | dict(each.rsplit(":", 1) for each in artifacts), users=users)
 
-    return _cache("packages", [packages, INSTALLED.read_bytes() if debian else b""], fill)
+    return _cache("packages", [FORMAT, packages, INSTALLED.read_bytes() if debian else b""], fill)
 
 
 def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> tuple[dict[str, str], list[str]]:

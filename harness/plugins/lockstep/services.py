@@ -56,7 +56,8 @@ def plan_service(service: Service, project: Project) -> Blueprint:
     health: dict[str, list[str]] = image.get("Healthcheck") or {}
     test: list[str] = service.get("healthcheck", {}).get("test") or health.get("Test") or ["NONE"]
     kind, *check = ["NONE"] if service.get("healthcheck", {}).get("disable") else test
-    volumes = {each["target"]: each["type"] for each in service.get("volumes", ())}
+    volumes: dict[str, str] = dict.fromkeys(image.get("Volumes") or (), "volume")
+    volumes |= {each["target"]: each["type"] for each in service.get("volumes", ())}
     volumes |= {each.partition(":")[0]: "tmpfs" for each in service.get("tmpfs", ())}
     folder = service.get("working_dir") or image.get("WorkingDir") or "/"
     return Blueprint(

@@ -28,7 +28,7 @@ RESERVED = ("id", "f", "hold_seconds", "self")
 """The names that no argument may have."""
 
 HELLOS: dict[str, str] = {}
-"""What each program in an image has printed without input, by its image and command. It is asked only once."""
+"""A controller that cannot reach Docker gets `list_hellos()` here, before it loads the clients."""
 
 
 class ClientProgram(ProcessClient):
@@ -51,6 +51,7 @@ class ClientProgram(ProcessClient):
     definite = (protocol.Disconnected,)
     indefinite = (protocol.ClientError, ConnectionError)
     _words: ClassVar[Sequence[str]] = ()
+    _hello: ClassVar[tuple[str, str] | None] = None
 
     def __init_subclass__(cls) -> None:
         if vars(cls).keys() & {"command", "image"}:
@@ -74,7 +75,7 @@ class ClientProgram(ProcessClient):
             from sunder.harness.worlds.client_programs import container
 
             printed, errors = container.run_without_input(cls.image, cls._words)
-            HELLOS[name] = printed
+            cls._hello = name, printed
         elif cls._words:
             printed, errors = local.run_without_input(cls._words)
         else:
@@ -94,6 +95,14 @@ class ClientProgram(ProcessClient):
 
             return ContainerPrograms(cls.image, cls._words, surroundings)
         return local.LocalPrograms(cls._words, surroundings)
+
+
+def list_hellos(base: type[ClientProgram] = ClientProgram) -> dict[str, str]:
+    """Returns what each program in an image has printed without input, by its image and command."""
+    found: dict[str, str] = dict(filter(None, [vars(base).get("_hello")]))
+    for each in base.__subclasses__():
+        found |= list_hellos(each)
+    return found
 
 
 def split_command(command: str) -> list[str]:

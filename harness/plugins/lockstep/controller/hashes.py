@@ -25,20 +25,18 @@ _hashes: dict[int, tuple[int, ref[object]]] = {}
 def number_objects() -> None:
     """Changes all classes that exist by now, and that hash by address. Their present objects keep their hashes."""
     objects: list[Any] = gc.get_objects()
-    kinds = {
-        id(each): each
-        for each in objects
-        if issubclass(type(each), type)
-        and not issubclass(each, type)
-        and not any("__hash__" in vars(base) for base in each.__mro__[:-1])
-        and each.__weakrefoffset__
-    }
+    kinds = {id(each): each for each in objects if issubclass(type(each), type) and _hashes_by_address(each)}
     for each in objects:
         if id(type(each)) in kinds:
             _remember(each, hash(each))
     for kind in kinds.values():
         with suppress(TypeError):  # a class in C cannot be changed
             type.__setattr__(kind, "__hash__", _hash)
+
+
+def _hashes_by_address(kind: type) -> bool:
+    has_own = any("__hash__" in vars(base) for base in kind.__mro__[:-1])
+    return bool(kind.__weakrefoffset__) and not (has_own or issubclass(kind, type))
 
 
 def _hash(self: object) -> int:

@@ -74,7 +74,7 @@ class Machines(Provider):
             logs=tuple(str(PurePosixPath(FOLDER, each)) for each in program.logs),
         )
         ask("add_node", machine)
-        made = SimulatedNode(node, machine.address, program, blueprint)
+        made = SimulatedNode(node, machine.address, program, blueprint, has_data=has_data)
         await made.write_files()
         if blueprint.entrypoint is not None:
             for other, condition in blueprint.conditions.items():

@@ -19,7 +19,7 @@ from typing import IO
 from msgspec.structs import replace
 
 from sunder.harness.common import limits
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.world import Output, Reply, State, Written
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
@@ -104,9 +104,12 @@ class _LogFiles(LogFiles):
 
 
 class SimulatedNode(RunningNode):
-    def __init__(self, name: str, address: str, program: Program, blueprint: Blueprint) -> None:
+    def __init__(
+        self, name: str, address: str, program: Program, blueprint: Blueprint, *, has_data: bool
+    ) -> None:
+        """With `has_data`, the program's directory is a disk of its own."""
         super().__init__(name, address, _Shell(name, blueprint.command), program)
-        self.blueprint = blueprint
+        self.blueprint, self._has_data = blueprint, has_data
         self.log_files = _LogFiles(self.remote)
         self.job = -1
         """The supervisor's number for the last launch."""
@@ -141,17 +144,30 @@ class SimulatedNode(RunningNode):
         return True
 
     def _empty_temporary_folders(self) -> None:
-        blueprint, data = self.blueprint, PurePosixPath(self.program.directory)
-        lasting = (FOLDER, *blueprint.volumes, *blueprint.files, *self.program.files)
-        for folder in blueprint.temporary:
-            kept = [each for each in lasting if PurePosixPath(each).is_relative_to(folder)]
-            if data.is_relative_to(folder) and not any(map(data.is_relative_to, kept)):
+        def resolve(path: str) -> PurePosixPath:
+            return PurePosixPath(ask("resolve", self.name, os.path.join(FOLDER, path)))
+
+        blueprint, program = self.blueprint, self.program
+        for folder in map(resolve, blueprint.temporary):
+            lasting = map(
+                resolve, (FOLDER, *blueprint.volumes, *blueprint.files, *program.files, *program.trees)
+            )
+            kept, data = [each for each in lasting if folder in each.parents], resolve(program.directory)
+            loses_data = data.is_relative_to(folder) and not any(map(data.is_relative_to, kept))
+            if data in folder.parents or (loses_data and any(data in each.parents for each in kept)):
+                raise UsageError(
+                    f"lockstep cannot keep only a part of {data} in the tmpfs {folder}: use --world docker"
+                )
+            if loses_data and self._has_data:
                 ask("wipe", self.name)  # the journal of the disk must know
-            ask("empty_folder", self.name, folder, kept)
+            ask("empty_folder", self.name, str(folder), [*map(str, kept), *[str(data)] * self._has_data])
 
     @property
     def will_restart(self) -> bool:
-        return self._restarter is not None and not self._restarter.done()
+        if self._restarter is not None and self._restarter.done():
+            self._restarter.result()  # a restart that has failed is an error of the harness
+            self._restarter = None
+        return self._restarter is not None
 
     def _cancel_restarts(self) -> None:
         if self._restarter is not None:

@@ -144,8 +144,19 @@ class Control:
         if is_input:
             self._given.append((name, path, xxh3_64_hexdigest(content)))
 
+    def resolve(self, name: str, path: str) -> str:
+        """Returns an absolute path of a node without links. Its last parts need not exist."""
+        try:
+            fd = linux.open_in_root(self._nodes[name].root, path, os.O_PATH)
+        except FileNotFoundError:
+            return os.path.join(self.resolve(name, os.path.dirname(path)), os.path.basename(path))
+        try:
+            return os.readlink(f"/proc/self/fd/{fd}")
+        finally:
+            os.close(fd)
+
     def empty_folder(self, name: str, path: str, kept: list[str]) -> None:
-        """Deletes all that a folder has, except these paths."""
+        """Deletes all that a folder has, except these paths. They must include all mounts, and have no links."""
         folder = _make_folders(self._nodes[name], path)
         try:
             for below, folders, files, fd in os.fwalk(dir_fd=folder, topdown=False):

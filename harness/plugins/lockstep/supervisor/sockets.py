@@ -77,7 +77,7 @@ class Sockets:
     def bind(self, thread: Thread, number: int, name: Address) -> int | None:
         descriptor = self._descriptors.find(thread, number)
         if not isinstance(own := descriptor.file, InternetSocket):
-            return _leave_to_kernel(own)
+            return _accept_for_netlink(own)
         if own.local.port:
             return -errno.EINVAL
         self._bind(descriptor, Endpoint.read(thread, name))
@@ -119,7 +119,7 @@ class Sockets:
                 self._datagrams.connect(own, Endpoint.read(thread, name))
             return 0
         if not isinstance(own, TcpSocket):
-            return _leave_to_kernel(own)
+            return _accept_for_netlink(own)
         if own.state == "failed" and own.is_reported:
             descriptor, own = self._renew(thread, number, descriptor, own)
         if own.state == "new":
@@ -154,7 +154,7 @@ class Sockets:
     ) -> int | None:
         own = self._descriptors.find(thread, number).file
         if not isinstance(own, InternetSocket) or (level == SOL_SOCKET and name in OF_KERNEL):
-            return None if level == SOL_SOCKET else _leave_to_kernel(own)
+            return None if level == SOL_SOCKET else _accept_for_netlink(own)
         if level == socket.IPPROTO_IPV6:
             return -errno.ENOPROTOOPT
         own.options[level, name] = thread.memory.read(value, size) if size > 0 else b""
@@ -263,8 +263,8 @@ class Sockets:
         return -(client.take_error(descriptor) or errno.ECONNABORTED) if client.state == "failed" else 0
 
 
-def _leave_to_kernel(file: OpenFile) -> int | None:
-    """A netlink socket accepts any name and option instead, because the kernel has only a Unix socket for it."""
+def _accept_for_netlink(file: OpenFile) -> int | None:
+    """A netlink socket accepts any name and option. The kernel answers for other files."""
     return 0 if isinstance(file, NetlinkSocket) else None
 
 

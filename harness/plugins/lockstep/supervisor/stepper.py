@@ -95,7 +95,7 @@ class Stepper:
                 clock.show(scheduler.now_ns)
             number = registers[NUMBER] if thread.is_before_call else -1
             status = self._resume(
-                thread, number, preemption_share and not quiet_calls and random() < preemption_share
+                thread, number, preemption_share > 0 and not quiet_calls and random() < preemption_share
             )
             scheduler.now_ns = clock.page[NOW]
             if status >> 16 == SECCOMP:
@@ -165,7 +165,7 @@ class Stepper:
             thread.answer(outcome)
         return not thread.is_dead
 
-    def _resume(self, thread: Thread, number: int, walks: object) -> int:
+    def _resume(self, thread: Thread, number: int, walks: bool) -> int:
         """Returns the status of the thread's next stop. `number` is the call that the kernel makes first, or -1."""
         tracer, due, thread.signal = thread.tracer, thread.signal, 0
         pid = thread.process.pid if due or number in MAY_END else 0
@@ -178,7 +178,9 @@ class Stepper:
                 and RESTART_UNLESS_HANDLED <= thread.registers[RAX] <= RESTART
             ):
                 # The real clock has interrupted the call, so the kernel repeats it. That must not count as a step.
-                if (status := thread.resume(CONT, 0, pid)) >> 16 != SECCOMP:
+                while status >> 16 == INTERRUPTION:
+                    status = thread.resume(CONT, 0, pid)
+                if status >> 16 != SECCOMP:
                     break
             elif (
                 tracer.suspect == thread.tid

@@ -248,4 +248,5 @@ def build_filter(table: Table) -> list[int]:
             program += [encode(jump_if_equal, number, 0, 1), encode(finish, fail | how if how else allow)]
     for offset, value in {0: EPOLL_PWAIT, **{16 + 8 * n: each for n, each in GO_POLL.items()}}.items():
         program += [encode(load, offset), encode(jump_if_equal, value, 1), encode(finish, stop)]
-    return [*program, encode(finish, allow)]
+    is_from_libc = [encode(load, 16 + 8 * 5), encode(jump_if_equal, 8, 0, 1)]  # Go gives no size for its mask
+    return [*program, *is_from_libc, encode(finish, stop), encode(finish, allow)]

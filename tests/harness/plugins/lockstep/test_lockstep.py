@@ -420,6 +420,19 @@ def test_a_tmpfs_is_empty_after_a_restart_and_a_replay_names_the_mended_service(
 @pytest.mark.nightly
 @pytest.mark.docker
 @needs_compose
+def test_a_volume_inside_a_tmpfs_keeps_its_data(place: Path) -> None:
+    """/var/run is a link to /run, where sunder has files too."""
+    (place / "faults.yaml").write_text("- {at: 1.5s, fault: kill, nodes: controller, for: 0.2s}")
+    script = (
+        "mkdir /run/lock-file && ls /run/sunder/assertions && mkdir -p /run/db && ln -sfn /run/db /1 && SERVE"
+    )
+    words = write_project(place, script, tmpfs="/var/run", volumes=["./tiny_store.py:/server.py", "/run/db"])
+    sunder(f"{words} --faults faults.yaml", place)
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@needs_compose
 def test_a_dependency_that_never_gets_healthy_ends_the_run(place: Path) -> None:
     sick = {"image": node_image(), "entrypoint": ["sleep", "infinity"], "healthcheck": {"test": "false"}}
     words = write_project(
