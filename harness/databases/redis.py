@@ -19,7 +19,11 @@ class Redis(sunder.Database):
     packages = ("redis-server",)
     port = 6379
     tolerance = sunder.Tolerance(
-        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+        expected_exits=(
+            sunder.ExpectedExit("disk-full", "No space left on device"),
+            # If a part of the write still fits, Redis does not name the error.
+            sunder.ExpectedExit("disk-full", "Short write while writing to the AOF file"),
+        ),
     )
     rewrite_bytes = sunder.option("size from which Redis rewrites its log", 64 << 20, varies=(1024, 65_536))
     backlog_bytes = sunder.option(
