@@ -6,6 +6,7 @@ Processors cannot count instructions reliably, so the supervisor executes them o
 import os
 import signal
 import struct
+from time import process_time_ns
 
 from xxhash import xxh3_64
 
@@ -25,8 +26,8 @@ STEPPED = signal.SIGTRAP << 8 | 0x7F
 PREEMPTED, SPINNING, UNDECIDED = -1, -2, -3
 """What a walk returns, unless the thread stops for another reason. Then it returns that status."""
 
-CYCLE_MIN, NS_FOR_EACH_STEP = 300, 200_000
-"""The search for a cycle takes one more step for each 0.2 ms that the thread has computed. So it costs about a tenth."""
+CYCLE_MIN, SEARCH_SHARE = 100, 0.1
+"""The search for a cycle takes this many steps, and goes on for this share of the time that the thread has computed."""
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
 
@@ -46,11 +47,11 @@ def examine(thread: Thread) -> int:
     other thread is not affected.
     """
     seen: list[tuple[int, ...]] = []
-    steps_max = CYCLE_MIN + thread.tracer.computed_ns // NS_FOR_EACH_STEP
+    end_ns = process_time_ns() + thread.tracer.computed_ns * SEARCH_SHARE
     if thread.registers[NUMBER] >= 0:  # it is inside a system call
         return UNDECIDED
     while len(seen) < 2 or seen[-1] != seen[0]:
-        if len(seen) > steps_max:
+        if len(seen) > CYCLE_MIN and process_time_ns() > end_ns:
             return UNDECIDED
         if (status := _step(thread)) != STEPPED:
             return status
