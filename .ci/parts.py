@@ -187,6 +187,7 @@ NIGHT = (
             "bench_disk.py 1",
             "bench_docker.py 1",
             "bench_faults.py",
+            "bench_faults.py 60 1 lockstep",
             "bench_http.py",
             "bench_linearizability.py",
             "bench_memory.py --keys 200000",
@@ -201,6 +202,16 @@ NIGHT = (
         ),
         "browser image",
         minutes_max=60,
+    ),
+    Part(
+        "repeats",
+        "the shipped databases give the same run twice in lockstep",
+        benchmarks(
+            "bench_repeats.py dynamo etcd nats redis zookeeper patroni",
+            "bench_repeats.py kafka rabbitmq galera cassandra --seeds 1",
+        ),
+        "drivers",
+        minutes_max=90,
     ),
     Part(
         "long-benchmarks",

@@ -55,7 +55,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     world: Annotated[
         str,
         Help(
-            "where nodes run, such as sim (the simulator), docker, ssh (your hosts) or vm (an emulated machine)",
+            "where nodes run, such as sim (the simulator), lockstep (any program in simulated time), docker, ssh (your hosts) or vm (an emulated machine)",
             by_file=True,
         ),
     ] = "sim"
@@ -135,9 +135,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     leave_running: Annotated[
         bool, Help("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)
     ] = False
-    compose: Annotated[str | None, Help("docker, vm: start the database from this compose file", "FILE")] = (
-        None
-    )
+    compose: Annotated[
+        str | None, Help("docker, lockstep, vm: start the database from this compose file", "FILE")
+    ] = None
     containers: Annotated[
         tuple[str, ...], Help("docker: test the database in these running containers", "NAME,...")
     ] = ()
@@ -174,7 +174,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     roles: Annotated[
         tuple[str, ...] | None,
         Help(
-            "docker, vm: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
+            "docker, lockstep, vm: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
             "SERVICE=ROLE,...",
             by_file=True,
         ),

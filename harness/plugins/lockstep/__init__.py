@@ -2,8 +2,8 @@
 
 Theory of operation
 
-A supervisor runs all threads of all nodes under ptrace, one at a time. A thread runs until its next system call that
-could affect another thread. Then the seed chooses who continues. When all threads wait, the clock jumps to the next
+A supervisor runs all threads of all nodes under ptrace, one at a time. A thread stops at each system call that
+could affect another thread. There the seed chooses who continues. When all threads wait, the clock jumps to the next
 timer. So no two threads ever race, and nothing depends on the real clock.
 
 The real kernel still does most of the work: memory, files, pipes, signals, processes. It is deterministic as long as

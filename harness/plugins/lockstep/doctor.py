@@ -55,7 +55,7 @@ def examine() -> Diagnosis:
     processor = (
         Check("cpuid", "traps, so programs see the same processor on every machine")
         if end.hides_processor
-        else Check("cpuid", "does not trap here, so a seed repeats only on this kind of processor")
+        else Check("cpuid", "does not trap here, so a seed may give another run on another kind of processor")
     )
     return Diagnosis(SUPPORTS, (Check(RIGHTS, "user namespaces, overlays and ptrace work"), processor))
 
