@@ -27,7 +27,7 @@ from sunder.harness.plugins.lockstep.supervisor.scheduler import Scheduler, Thre
 from sunder.harness.plugins.lockstep.supervisor.stepper import Stepper
 from sunder.harness.plugins.lockstep.supervisor.syscalls import build_filter, build_table
 from sunder.harness.plugins.lockstep.supervisor.trace import Trace
-from sunder.harness.plugins.lockstep.supervisor.tracee import TICK_S, Unmodelled
+from sunder.harness.plugins.lockstep.supervisor.tracee import Unmodelled
 
 CLAIMS_MAX = 100
 """With more runs than this on each core, a run stays where it is."""
@@ -47,18 +47,15 @@ def supervise(start: Start, folder: Path) -> End:
     machines.filter = build_filter(table)
     stepper = Stepper(kernel, table, start)
     _tune()
-    signal.signal(signal.SIGALRM, kernel.tracer.tick)
-    signal.setitimer(signal.ITIMER_REAL, TICK_S, TICK_S)
     control.add_node(start.machine)
     control.start(CONTROLLER, start.command, is_program=True, ends_with_first=True)
     [controller] = control.jobs
     try:
-        stepper.run(controller)
+        with kernel.tracer.watching():
+            stepper.run(controller)
     except Unmodelled as cause:
         trace.close()
         return End(refusal=_explain(stepper.current, cause, kernel.scheduler.now_ns))
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
     kernel.scheduler.notice_events()
     control.trace_data()
     return End(

@@ -7,7 +7,8 @@ import errno
 import os
 import signal
 import struct
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from sunder.harness.plugins.lockstep.supervisor import linux
@@ -62,7 +63,7 @@ class Unmodelled(Exception):
 
 
 class Tracer:
-    """Waits for threads to stop. Call `tick` every TICK_S, so that no wait lasts for ever."""
+    """Waits for threads to stop. Inside `watching`, no wait lasts for ever."""
 
     def __init__(self) -> None:
         self.suspect = 0
@@ -72,7 +73,8 @@ class Tracer:
         self._early: dict[int, int] = {}
         """The statuses that arrived while another thread was awaited."""
         self._awaited = 0
-        self._is_watched = False
+        self._watched = 0
+        """The thread whose times these are."""
         self._first_ns = self._next_look_ns = self._asleep = 0
 
     def wait(self, tid: int, pid: int = 0) -> int:
@@ -87,14 +89,29 @@ class Tracer:
             found, status = os.waitpid(-1 if pid else tid, ALL_THREADS)
             if found == tid or (found == pid and status >> 16 == EXEC):
                 self._awaited = 0
-                self._is_watched &= found == self.suspect
+                self._watched = found if found == self.suspect == self._watched else 0
                 return status
             self._early[found] = status
 
     def forget_suspect(self) -> None:
-        self.suspect, self._is_watched = 0, False
+        self.suspect = self._watched = 0
 
-    def tick(self, *_: object) -> None:
+    @contextmanager
+    def watching(self) -> Generator[None]:
+        def handle(*_: object) -> None:
+            self.tick()
+            signal.setitimer(
+                signal.ITIMER_REAL, TICK_S
+            )  # only now, because a slow machine would nest the calls
+
+        signal.signal(signal.SIGALRM, handle)
+        handle()
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGALRM, lambda *_: None)
+
+    def tick(self) -> None:
         """Raises Unmodelled if the awaited thread will not stop. Counts CPU time, so a busy machine changes nothing."""
         if not (tid := self._awaited):
             return
@@ -103,8 +120,8 @@ class Tracer:
             state = linux.read_proc(tid, "stat").rpartition(") ")[2][0]
         except OSError:  # it has just ended
             return
-        if not self._is_watched:
-            self._is_watched, self._first_ns, self._next_look_ns, self._asleep = True, used_ns, SUSPECT_NS, 0
+        if self._watched != tid:
+            self._watched, self._first_ns, self._next_look_ns, self._asleep = tid, used_ns, SUSPECT_NS, 0
         used_ns -= self._first_ns
         self._asleep = self._asleep + 1 if state in "SZ" else 0
         if self._asleep > ASLEEP_TICKS_MAX:

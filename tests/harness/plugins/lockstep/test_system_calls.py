@@ -6,11 +6,14 @@ import json
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import fault_scenes
 import kernel_scenes
 import pytest
 from supervised import supervise
+
+from sunder.harness.plugins.lockstep.supervisor import linux, tracee
 
 pytestmark = pytest.mark.slow
 
@@ -106,6 +109,26 @@ def test_a_machine_has_its_address_on_eth0(capfd: pytest.CaptureFixture[str]) ->
     )
     supervise(sys.executable, "-S", "-c", code)
     assert capfd.readouterr().err.splitlines() == ["10.0.0.254 ", "[(1, 'lo'), (2, 'eth0')] 2"]
+
+
+def test_the_watchdog_never_counts_the_time_of_one_thread_for_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The first thread is interrupted inside a slow call, and then waits. The second has worked for an hour in all."""
+    tracer, used_ns = tracee.Tracer(), {1: 0, 2: 3600 * 10**9}
+
+    def compute(tid: int, _: int) -> tuple[int, int]:
+        tracer.tick()
+        used_ns[tid] += 2 * tracee.SUSPECT_NS
+        tracer.tick()
+        return tid, 0
+
+    monkeypatch.setattr(tracee, "os", SimpleNamespace(waitpid=compute))
+    monkeypatch.setattr(tracee, "ptrace", lambda *_: 0)
+    monkeypatch.setattr(linux, "read_proc", lambda tid, _: f"{used_ns[tid]} (name) R")
+    tracer.wait(1)
+    tracer.wait(2)
+    assert (tracer.suspect, tracer.computed_ns) == (2, 2 * tracee.SUSPECT_NS)
 
 
 def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
