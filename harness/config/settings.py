@@ -55,7 +55,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     world: Annotated[
         str,
         Help(
-            "where nodes run, such as sim (the simulator), lockstep (any program in simulated time), docker, ssh (your hosts) or vm (an emulated machine)",
+            "where nodes run, such as sim (the simulator), lockstep, docker, ssh (your hosts) or vm (an emulated machine)",
             by_file=True,
         ),
     ] = "sim"

@@ -45,11 +45,11 @@ class Repeats(NamedTuple):
 def run(system: str, seed: int, changes: list[str], folder: Path) -> sunder.Result:
     values = {"system": system, "world": "lockstep", "nodes": 3, "time": "10s", "seed": seed}
     values |= {"concurrency": 5, "rate": 30} | dict(each.split("=", 1) for each in changes)
-    possible = list_families(resolve(values | {"nemesis": "none"}))
-    families = ",".join(
-        dict.fromkeys(possible[(seed + len(possible) * n // 3) % len(possible)] for n in range(3))
-    )
-    settings = resolve({"nemesis": families, "runs": str(folder)} | values)
+    if not values.keys() & {"nemesis", "faults"}:
+        possible = list_families(resolve(values | {"nemesis": "none"}))
+        chosen = (possible[(seed + len(possible) * n // 3) % len(possible)] for n in range(3))
+        values["nemesis"] = ",".join(dict.fromkeys(chosen))
+    settings = resolve({"runs": str(folder)} | values)
     with patch.object(sunder.Lockstep, "discard_evidence"):
         return run_in_folder(build_test(settings), Recording.begin(settings))
 
