@@ -24,8 +24,8 @@ _hashes: dict[int, tuple[int, ref[object]]] = {}
 
 def number_objects() -> None:
     """Changes all classes that exist by now, and that hash by address. Their present objects keep their hashes."""
-    objects: list[Any] = gc.get_objects()
-    kinds = {id(each): each for each in objects if issubclass(type(each), type) and _hashes_by_address(each)}
+    objects: list[object] = gc.get_objects()
+    kinds: dict[int, Any] = {id(each): each for each in objects if _hashes_by_address(each)}
     for each in objects:
         if id(type(each)) in kinds:
             _remember(each, hash(each))
@@ -34,7 +34,9 @@ def number_objects() -> None:
             type.__setattr__(kind, "__hash__", _hash)
 
 
-def _hashes_by_address(kind: type) -> bool:
+def _hashes_by_address(kind: Any) -> bool:
+    if type not in type(kind).__mro__:  # `isinstance` would run the code of proxies
+        return False
     has_own = any("__hash__" in vars(base) for base in kind.__mro__[:-1])
     return bool(kind.__weakrefoffset__) and not (has_own or issubclass(kind, type))
 

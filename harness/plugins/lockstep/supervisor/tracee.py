@@ -109,7 +109,7 @@ class Tracer:
         try:
             yield
         finally:
-            signal.signal(signal.SIGALRM, lambda *_: None)
+            signal.signal(signal.SIGALRM, lambda _number, _frame: None)
 
     def tick(self) -> None:
         """Raises Unmodelled if the awaited thread will not stop. Counts CPU time, so a busy machine changes nothing."""
