@@ -1,6 +1,6 @@
 """Gives threads their turns. A turn ends when the thread waits, or before a system call that the seed chooses.
 
-A run spends a third of its CPU in this file and in `Tracee.resume`, so the usual path calls few functions.
+Every stop passes this file and `Tracee.resume`, so the usual path calls few functions.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ EXECVE, EXIT, KILL, EXIT_GROUP, EXECVEAT = 59, 60, 62, 231, 322
 
 EPOLL_PWAIT, GO_POLL = 281, {2: 128, 3: 0, 4: 0}
 """Go's scheduler calls `epoll_pwait` with these arguments before each wait, and never in a loop. The call cannot block,
-so the kernel answers it. That saves a sixth of all stops."""
+so the kernel answers it. That saves about a tenth of the stops of etcd."""
 
 Table = Mapping[int, tuple[str, Modelled | int]]
 
