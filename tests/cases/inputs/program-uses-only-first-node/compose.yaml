@@ -1,0 +1,11 @@
+services:
+  db1:
+    image: "${BASE:-sunder-node}"
+    entrypoint: [python3, /server.py]
+    volumes: ["./server.py:/server.py:ro"]
+    expose: [8000]
+  db2:
+    image: "${BASE:-sunder-node}"
+    entrypoint: [python3, /server.py]
+    volumes: ["./server.py:/server.py:ro"]
+    expose: [8000]
