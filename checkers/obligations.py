@@ -1,9 +1,9 @@
 """Turns the verdicts of checkers into the verdict of a run: a run is valid only if each of its obligations is proved.
 
 A test yields its obligations before it starts: one for each guarantee, node, log, fault, heal, restore and property.
-Afterwards each one is met (with evidence), broken (with a witness) or open (with a reason). An obligation that no checker
-proves stays open, so a new feature cannot be valid before it says what proves it. Checkers may add obligations. Only the
-user can take one away, with a waiver.
+Afterwards each one is met (by a proof that says what it covers), broken (with a witness) or open (with a reason). An
+obligation that no checker proves stays open, so a new feature cannot be valid before it says what proves it. Checkers may
+add obligations. Only the user can take one away, with a waiver.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.registry import CHECKERS, find_checker
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import Header
 
@@ -36,6 +37,8 @@ class Obligation(msgspec.Struct, frozen=True, kw_only=True):
     status: Status
     text: str
     """The evidence if it is met, the first anomaly if it is broken, and the reason if it is open or waived."""
+    scope: Scope | None = None
+    """What its proof covers, if it is met."""
 
     @property
     def claim(self) -> str:
@@ -137,47 +140,33 @@ def _added_by(verdict: Verdict, names: Sequence[str]) -> list[str]:
 
 def _outcome(name: str, verdict: Verdict | None, waived: Mapping[str, str]) -> Obligation:
     checker = checker_of(name)
-    status, text = (Status.OPEN, f"the checker {checker} is not loaded: add --plugin FILE")
+    status, text, scope = Status.OPEN, f"the checker {checker} is not loaded: add --plugin FILE", None
     if verdict is not None:
-        status, text = _status(name, verdict)
+        status, text, scope = _status(name, verdict)
     if (reason := waiver_of(name, waived)) is not None:
         hidden = f"; it would be {status}: {text}" if verdict and status is not Status.MET else ""
-        status, text = Status.WAIVED, reason + hidden
-    return Obligation(name=name, checker=checker, status=status, text=text)
+        status, text, scope = Status.WAIVED, reason + hidden, None
+    return Obligation(name=name, checker=checker, status=status, text=text, scope=scope)
 
 
-def _status(name: str, verdict: Verdict) -> tuple[Status, str]:
+def _status(name: str, verdict: Verdict) -> tuple[Status, str, Scope | None]:
     if against := next((each for each in verdict.anomalies if _breaks(each, name)), None):
-        return Status.BROKEN, against.message
+        return Status.BROKEN, against.message, None
     if verdict.valid is Valid.INVALID and not verdict.anomalies:
-        return Status.BROKEN, verdict.reason
+        return Status.BROKEN, verdict.reason, None
     proofs = [each for each in verdict.proofs if each.obligation == name]
     if unmet := next((each for each in proofs if not each.is_met), None):
-        return Status.OPEN, unmet.text
+        return Status.OPEN, unmet.text, None
     of_another = verdict.reason in (each.text for each in verdict.proofs)
     if verdict.valid in (Valid.UNKNOWN, Valid.HARNESS_ERROR) and not of_another:
-        return Status.OPEN, verdict.reason
+        return Status.OPEN, verdict.reason, None
     if proofs:
-        return Status.MET, proofs[0].text
-    if verdict.proofs:
-        return Status.OPEN, f"the checker {verdict.checker} found no evidence for it"
-    return Status.MET, _counts(verdict)
+        return Status.MET, proofs[0].text, proofs[0].scope
+    return Status.OPEN, f"the checker {verdict.checker} found no evidence for it", None
 
 
 def _breaks(anomaly: Anomaly, obligation: str) -> bool:
     return anomaly.obligation in ("", obligation)
-
-
-COUNTS_MAX = 5
-
-
-def _counts(verdict: Verdict) -> str:
-    """Describes what a checker has examined without finding an anomaly."""
-    numbers = [
-        f"{name.replace('_', ' ')}: {n:,}" for name, n in verdict.evidence.items() if type(n) is int and n
-    ]
-    counted = f" ({', '.join(numbers[:COUNTS_MAX])})" if numbers else ""
-    return str(verdict.evidence.get("summary") or f"no anomaly{counted}")
 
 
 def _is_own_alarm(obligation: Obligation, verdicts: Mapping[str, Verdict]) -> bool:

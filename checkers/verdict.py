@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Literal, TypeVar, cast
 
 import msgspec
 
+from sunder.checkers.scope import Scope
 from sunder.history.history import History, Operation
 from sunder.history.op import GARBLED, Header
 
@@ -92,11 +93,19 @@ class Proof(msgspec.Struct, frozen=True):
     is_met: bool
     text: str
     """What proves the obligation, or why it is still open."""
+    scope: Scope | None = None
+    """What the proof covers. Only a proof that covers something is met."""
+
+    def __post_init__(self) -> None:
+        if self.is_met and not (self.scope and self.scope.count > 0):
+            unit = self.scope.unit if self.scope else "evidence"
+            msgspec.structs.force_setattr(self, "is_met", False)
+            msgspec.structs.force_setattr(self, "text", f"the history has no {unit} that could prove it")
 
 
-def mark_met(obligation: str, evidence: str) -> Proof:
-    """Says that the history proves an obligation. `evidence` says what was seen."""
-    return Proof(obligation, True, evidence)
+def mark_met(obligation: str, evidence: str, scope: Scope) -> Proof:
+    """Says that the history proves an obligation. `evidence` says what was seen. With an empty scope, it stays open."""
+    return Proof(obligation, True, evidence, scope)
 
 
 def mark_unmet(obligation: str, reason: str) -> Proof:
@@ -121,7 +130,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     not_judged: str = ""
     """What a valid verdict does not exclude, such as stale reads of a set. Empty if the checker judged everything."""
     proofs: tuple[Proof, ...] = ()
-    """One for each obligation, if the checker decides several, such as one for each node."""
+    """One for each obligation of the checker. An obligation without a proof is never met."""
 
     @property
     def fails(self) -> bool:
@@ -365,12 +374,13 @@ def conclude(
     evidence: dict[str, Any] | None = None,
     judged: bool | None = None,
     not_judged: Iterable[str] = (),
+    scope: Scope | None = None,
     proofs: Iterable[Proof] = (),
 ) -> Verdict:
-    """Makes a verdict. It is 'invalid' if there are anomalies, else 'unknown' if `undecided` gives a reason, else
-    'valid'.
+    """Makes a verdict: 'invalid' if there are anomalies, 'valid' if it is proved, and otherwise 'unknown'.
 
-    `checker` is the checker or its name.
+    `checker` is the checker or its name. `undecided` gives a reason why the history proves nothing. `scope` says what
+    the checker has examined, and proves the obligation with its name. A checker with several obligations passes `proofs`.
     The verdict's evidence combines `counts`, `evidence` and `undecided` with the number of anomalies of each
     kind. By default, the verdict affects the run's verdict only if the header declares the guarantee. `judged`
     overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'.
@@ -396,7 +406,10 @@ def conclude(
         found |= cap_list("undecided", undecided)
         undecided = "".join(undecided[:1]) + and_more(len(undecided) - 1)
     proofs = tuple(proofs)
-    undecided = undecided or next((each.text for each in proofs if not each.is_met), "")
+    if scope is not None and not (described or undecided):
+        proofs += (mark_met(name, _summarize(found), scope),)
+    unproved = "" if proofs else f"the checker {name} {NO_SCOPE}"
+    undecided = undecided or next((each.text for each in proofs if not each.is_met), unproved)
     if described:
         valid, reason = Valid.INVALID, reason_of(described, more)
     else:
@@ -412,6 +425,18 @@ def conclude(
         not_judged="; ".join(dict.fromkeys(filter(None, not_judged))),
         proofs=proofs,
     )
+
+
+NO_SCOPE = "does not say what it has examined: pass `scope=sunder.Scope.of(operations)` to `conclude`"
+
+COUNTS_MAX = 5
+
+
+def _summarize(evidence: Mapping[str, Any]) -> str:
+    """Describes what a checker has examined without finding an anomaly."""
+    numbers = [f"{name.replace('_', ' ')}: {n:,}" for name, n in evidence.items() if type(n) is int and n]
+    counted = f" ({', '.join(numbers[:COUNTS_MAX])})" if numbers else ""
+    return str(evidence.get("summary") or f"no anomaly{counted}")
 
 
 def with_anomalies(verdict: Verdict, kept: Sequence[Anomaly]) -> Verdict:

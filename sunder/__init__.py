@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
     from sunder.checkers.models import Model as Model
     from sunder.checkers.registry import CHECKERS as CHECKERS
+    from sunder.checkers.scope import Scope as Scope
     from sunder.checkers.verdict import Anomaly as Anomaly
     from sunder.checkers.verdict import Checker as Checker
     from sunder.checkers.verdict import Valid as Valid
@@ -110,6 +111,7 @@ PUBLIC = {
     "checkers.guarantees": ("ExpectedExit",),
     "checkers.models": ("Model",),
     "checkers.registry": ("CHECKERS",),
+    "checkers.scope": ("Scope",),
     "checkers.verdict": ("Anomaly", "Checker", "Valid", "Verdict", "conclude"),
     "harness.common.errors": ("UsageError",),
     "harness.common.options": ("option",),

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.collections.elements import impossible_elements, lost_element, presence, reads_by_key
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
 
@@ -90,7 +91,8 @@ class Cart(Checker):
         elif not (undecided or counts.judged):
             undecided.append("no add or remove was acknowledged")
         evidence = {**cap_list("lost", lost), **cap_list("came_back", back)}
-        return conclude(history, self, found, undecided, counts=counts, evidence=evidence)
+        scope = Scope.of_answers(history, "add", "remove", "read").counting(counts.judged, "changes")
+        return conclude(history, self, found, undecided, counts=counts, evidence=evidence, scope=scope)
 
 
 def _explain_back(remove: Operation, read: Operation, add: Operation | None) -> Anomaly:

@@ -14,6 +14,7 @@ from typing import Any, TypeGuard
 
 from sunder.checkers.consistency import CounterObject, judge_order
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, CounterGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     OPERATIONS_MAX,
     Anomaly,
@@ -171,7 +172,10 @@ class Counter(Checker):
         if not undecided and (why := explain_untested(read=judged, changed=tested)):
             undecided.append(why.replace("no read", "no final read") if final else why)
         evidence = {"acknowledged": acknowledged, "reads": judged}
-        return conclude(history, self, found, undecided, evidence=evidence, not_judged=not_judged)
+        scope = Scope.of_answers(history, "read").counting(judged, "reads")
+        return conclude(
+            history, self, found, undecided, evidence=evidence, not_judged=not_judged, scope=scope
+        )
 
 
 def _window(read: Operation, *, final: bool) -> tuple[int, int]:

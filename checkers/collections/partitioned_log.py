@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
+from sunder.checkers.scope import Scope
 from sunder.checkers.transactions.cycles import cycles
 from sunder.checkers.transactions.dependencies import Dependency, Graph
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
@@ -119,7 +120,8 @@ class PartitionedLog(Checker):
         elif unseen:
             undecided = f"no consumer reached the last {unseen} acknowledged records, so they may be lost"
         evidence = {"partitions": len(partitions), "acknowledged_but_not_polled": unseen}
-        return conclude(history, self, found, undecided, evidence=evidence)
+        scope = Scope.of_answers(history, "send", "poll")
+        return conclude(history, self, found, undecided, evidence=evidence, scope=scope)
 
 
 def _read_records(op: Operation) -> list[tuple[Any, int, Any]]:

@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import QueueGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, how_often
 from sunder.history.history import NEVER, History, Operation
 
@@ -32,6 +33,9 @@ class Message(NamedTuple):
     @property
     def value(self) -> Any:
         return self.send.invoke.value
+
+
+KINDS = ("enqueue", "dequeue", "drain")
 
 
 class Proof(NamedTuple):
@@ -75,7 +79,7 @@ class Queue(Checker):
         counts = Counter(sent=0, delivered=0, missing=0)
         unclear = 0
         alike = False
-        queues = history.by_key("enqueue", "dequeue", "drain")
+        queues = history.by_key(*KINDS)
         for ops in queues.values():
             sends, takes = defaultdict[Any, list[Operation]](list), defaultdict[Any, list[Operation]](list)
             old = Counter[Any](guarantee.initial)
@@ -138,7 +142,9 @@ class Queue(Checker):
                 "some messages had equal values, so a message in the wrong order may be an earlier one that was "
                 "delivered again; give each message a different value"
             )
-        return conclude(history, self, found, undecided, evidence=dict(counts))
+        return conclude(
+            history, self, found, undecided, evidence=dict(counts), scope=Scope.of_answers(history, *KINDS)
+        )
 
 
 def _list_deliveries(op: Operation) -> list[Any]:

@@ -26,6 +26,7 @@ from sunder.checkers.collections.elements import (
 )
 from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -70,6 +71,7 @@ class SetFull(Checker):
         unclear: list[str] = []
         stale = False
         sure = None if given else history.run_kernels(_run_kernel)
+        scope = Scope.of_answers(history, "add", "read")
         if sure is not None:
             counts, unread = sure.counts, sure.unread
             history = history.part(sure.rows)
@@ -119,6 +121,7 @@ class SetFull(Checker):
             counts=counts,
             evidence=cap_list("lost", lost),
             not_judged=[not_judged_unless_linearizable("stale reads of the set")] if stale else [],
+            scope=scope,
         )
         if len(lost) > 1:
             reason = f"{len(lost):,} of {known:,} known elements are lost"

@@ -13,6 +13,7 @@ from typing import Any
 
 from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, UniqueIdsGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import History, Operation
 
@@ -52,8 +53,15 @@ class UniqueIds(Checker):
             undecided = undecided or "some ids are not numbers, so their order is unknown"
         evidence = {"generated": generated}
         anomalies = found + (backwards if ordered else [])
+        scope = Scope.of_answers(history, "generate").counting(generated, "ids")
         return conclude(
-            history, self, anomalies, not_judged=[not_judged], undecided=undecided, evidence=evidence
+            history,
+            self,
+            anomalies,
+            not_judged=[not_judged],
+            undecided=undecided,
+            evidence=evidence,
+            scope=scope,
         )
 
 

@@ -26,6 +26,7 @@ from sunder.checkers.health.agreement import Measured, measure, measure_rounds, 
 from sunder.checkers.health.faults import evidence, seen_after
 from sunder.checkers.observations import Stage, find_home_replicas, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
@@ -103,7 +104,10 @@ class Convergence(Checker):
             found += _too_slow(times or [*filter(None, [measured])], undecided)
         if guarantee.comes_to_rest:
             found += _endless_anti_entropy(history)
-        return conclude(history, self, found, undecided, counts=counts, evidence=_evidence(measured, times))
+        scope = Scope.of(history.select_observations("replica"), "states of replicas")
+        return conclude(
+            history, self, found, undecided, counts=counts, evidence=_evidence(measured, times), scope=scope
+        )
 
 
 def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str, Any]:
@@ -144,6 +148,14 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
         )
         found.append(anomaly("slow", None, message, [(op, "the last difference") for op in look.proof]))
     return found
+
+
+def _cover_comparisons(history: History, keys: int) -> Scope:
+    if len(history.header.serving) == 1:
+        return Scope.of_run(history, 1, "replicas", history.header.serving)
+    looks = [*history.select_observations("answer"), *history.select_observations("agreement")]
+    nodes = [node for _, last in rounds(history)[-1:] for node in last.nodes]
+    return Scope.of(looks, nodes=nodes or None).counting(keys, "keys")
 
 
 def _compare_answers(
@@ -188,6 +200,7 @@ def _compare_answers(
             f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end; "
             "if they must agree, guarantee `converges`, or set `replicas_agree`"
         )
+    scope = _cover_comparisons(history, counts.keys)
     return conclude(
         history,
         Convergence(),
@@ -196,6 +209,7 @@ def _compare_answers(
         counts=counts,
         evidence=_evidence(measured, times),
         not_judged=not_judged,
+        scope=scope,
     )
 
 

@@ -13,6 +13,7 @@ import msgspec
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
 from sunder.checkers.observations import find_home_replicas, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -70,7 +71,8 @@ class Durability(Checker):
         undecided = ""
         if counts.judged == 0:
             undecided = "no acknowledged put could be judged, because some home replicas were not observed after handoff"
-        return conclude(history, self, found, undecided, counts=counts)
+        scope = Scope.of_answers(history, "put").counting(counts.judged, "writes")
+        return conclude(history, self, found, undecided, counts=counts, scope=scope)
 
 
 def _copies_wanted(put: Operation, asked: DurabilityGuarantee) -> int:

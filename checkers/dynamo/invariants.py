@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude
 from sunder.history.history import History, Malformed, Operation
 
@@ -27,6 +28,9 @@ MESSAGES = {
     "needless-failures": "Needless failures: {why} failed, although each of them could reach enough nodes all the time",
 }
 """Describes each kind of anomaly, worst first."""
+
+CHECKED = "invariants-checked"
+"""The observation that says how many invariants of each node were checked in the whole run."""
 
 WRITES_MAX = 3
 """The maximum number of writes that one anomaly names."""
@@ -51,14 +55,21 @@ class Invariants(Checker):
 
     @classmethod
     def notices(cls, history: History) -> bool:
-        """The simulator records an invariant only if it was broken."""
-        return bool(history.select_observations("invariant"))
+        return bool(history.select_observations("invariant") or history.select_observations(CHECKED))
 
     def check(self, history: History) -> Verdict:
         looks = history.select_observations("invariant")
         anomalies = [found for look in looks if (found := _anomaly(history, look))]
+        try:
+            counts = [
+                msgspec.convert(op.value, dict[str, int]) for op in history.select_observations(CHECKED)
+            ]
+        except msgspec.ValidationError as problem:
+            raise Malformed(f"the numbers of checked invariants cannot be read: {problem}") from None
+        checked = counts[-1] if counts else {}
+        scope = Scope.of_run(history, sum(checked.values()), "invariants", sorted(checked))
         undecided = "" if history.header.simulated else "only the simulator checks invariants"
-        return conclude(history, self, anomalies, undecided=undecided, judged=True)
+        return conclude(history, self, anomalies, undecided=undecided, judged=True, scope=scope)
 
 
 def _anomaly(history: History, look: Operation) -> Anomaly | None:

@@ -15,6 +15,7 @@ import msgspec
 from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.resurrection import old_value
 from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
 
@@ -67,7 +68,8 @@ class Siblings(Checker):
                 counts.truncated_anomalies += wrong.kinds.total()
         if not (waiting or counts.replies):
             waiting.append("no reply contained values")
-        return conclude(history, self, found, waiting, counts=counts)
+        scope = Scope.of_answers(history, "get", "put").counting(counts.replies, "replies")
+        return conclude(history, self, found, waiting, counts=counts, scope=scope)
 
 
 def _find_false_concurrency(graph: Graph, replies: list[Reply], wrong: Findings) -> None:

@@ -15,6 +15,7 @@ from typing import Any, cast
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
 from sunder.checkers.health.outages import kind_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -173,8 +174,20 @@ class Availability(Checker):
             succeeded += f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
         readable = f"all {len(final):,} keys were read after the heal"
         proofs = [
-            mark_unmet("load", little) if little else mark_met("load", succeeded),
-            mark_unmet(self.name, unknown) if unknown else mark_met(self.name, readable),
+            mark_unmet("load", little)
+            if little
+            else mark_met(
+                "load",
+                succeeded,
+                Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations"),
+            ),
+            mark_unmet(self.name, unknown)
+            if unknown
+            else mark_met(
+                self.name,
+                readable,
+                Scope.of((op for tries in final.values() for op in tries if op.type == "ok"), "reads"),
+            ),
         ]
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
 

@@ -13,6 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.health import expected, logs
 from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import family_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -164,7 +165,11 @@ class _Node:
             return mark_unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
         never = "showed no crash" if self.unjudged else "never crashed"
-        return mark_met(name, "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]))
+        return mark_met(
+            name,
+            "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]),
+            Scope.of_run(self._history, self._caused + 1, "processes", [self._node]),
+        )
 
 
 def _signal_in(last: Match) -> str:

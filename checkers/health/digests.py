@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -268,5 +269,9 @@ def _prove_agreement(
     elif common.digest in earlier:
         reason = f"the digest {common.digest} is the same as before the clients wrote, so it proves nothing: {WAIVE}"
     else:
-        return mark_met(Digests.name, f"{names} all reported {common}")
+        return mark_met(
+            Digests.name,
+            f"{names} all reported {common}",
+            Scope.of((each.op for own in members.values() for each in own), "digests"),
+        )
     return mark_unmet(Digests.name, reason)

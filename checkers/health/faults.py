@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, cast
 
 from sunder.checkers.health import crossings, maintenance
 from sunder.checkers.observations import list_exits
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Checker,
     Proof,
@@ -181,7 +182,19 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
     points = [*dict.fromkeys(seen.get("points", ()))]
     where = f", at `{points[0]}`{and_more(len(points) - 1)}" if points else ""
-    return mark_met(name, f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}")
+    return mark_met(
+        name,
+        f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}",
+        _cover(history, family, heals=False).counting(seen["verified"], "faults"),
+    )
+
+
+def _cover(history: History, family: str, *, heals: bool) -> Scope:
+    """Covers the faults of a family, or their heals."""
+    own = [op for op in history.nemesis if family_of(op) == family and op.type == "ok"]
+    steps = [op for op in own if bool(op.invoke.meta.get("heal")) == heals]
+    nodes = [node for op in own for node in _nodes(op)] or history.header.nodes
+    return Scope.of(steps, "heals" if heals else "faults", nodes)
 
 
 def _flaws(history: History, family: str) -> Iterator[str]:
@@ -617,9 +630,12 @@ def _prove_heals(history: History, family: str) -> Proof:
         if all(problems):
             return mark_unmet(name, problems[-1])
     kinds = [SHOWN[f] for f in dict.fromkeys(f for f, _ in last)]
+    scope = _cover(history, family, heals=True)
+    if not scope.count:  # it takes the whole history to show that no heal is missing
+        scope = Scope.of_run(history, len(history), "events")
     if kinds == [SHOWN["end-custom"]] and not any(map(_seen_before, heals_of(history, family))):
-        return mark_met(name, UNOBSERVED)
-    return mark_met(name, "; ".join(kinds) or "no fault of this family needed a heal")
+        return mark_met(name, UNOBSERVED, scope)
+    return mark_met(name, "; ".join(kinds) or "no fault of this family needed a heal", scope)
 
 
 def find_unhealed_families(history: History) -> list[str]:

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.registry import find_checker
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Proof, Verdict, conclude, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
@@ -153,7 +154,11 @@ def _proof(history: History) -> Proof:
             "memory. Let it ask the node, and turn off caches and buffers of the driver",
         )
     if len(history.header.serving) == 1:
-        return mark_met(name, "the database has only one node")
+        return mark_met(
+            name,
+            "the database has only one node",
+            Scope.of_run(history, 1, "members", history.header.serving),
+        )
     try:
         [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.select_observations(name)]
     except (ValueError, msgspec.ValidationError):
@@ -183,11 +188,14 @@ def _proof(history: History) -> Proof:
         )
     if formed.unanswered and not linked:
         return mark_unmet(name, f"no node accepted a write before the first fault ({formed.unmarked})")
+    scope = Scope.of(
+        history.select_observations(name), "checks", formed.saw or linked or history.header.serving
+    )
     if formed.saw:
-        return mark_met(name, formed.summary() + "; this held again at the end" * bool(later))
+        return mark_met(name, formed.summary() + "; this held again at the end" * bool(later), scope)
     if linked:
-        return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload")
-    return mark_met(name, f"{weaker}, {ONLY_OPEN}")
+        return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload", scope)
+    return mark_met(name, f"{weaker}, {ONLY_OPEN}", scope)
 
 
 def _shows_standbys(history: History, formed: Formed, later: list[Formed]) -> bool:

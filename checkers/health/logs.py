@@ -12,6 +12,7 @@ import msgspec
 from sunder.checkers.health import expected
 from sunder.checkers.health.faults import description
 from sunder.checkers.observations import list_exits
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -127,7 +128,7 @@ class Logs(Checker):
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
             found += [_anomaly(history, scan.look, node, each) for each in alike]
-            proofs += [] if alike else [_proof(scan, node, excepted)]
+            proofs += [] if alike else [_proof(history, scan, node, excepted)]
             remarks += excepted
         evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
         if scan.sometimes:
@@ -200,7 +201,7 @@ def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
     return False
 
 
-def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
+def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
     if node in scan.unread:
         return mark_unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
@@ -211,7 +212,9 @@ def _proof(scan: Scan, node: str, excepted: list[str]) -> Proof:
             name, f"the log of {node} has too many alarms to tell whether all of them are expected"
         )
     return mark_met(
-        name, "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted])
+        name,
+        "; ".join([f"the log of {node} has no {'other ' * bool(excepted)}alarm", *excepted]),
+        Scope.of_run(history, 1, "logs", [node]),
     )
 
 

@@ -8,6 +8,7 @@ from collections import defaultdict
 
 import msgspec
 
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet
 from sunder.history.history import History
 from sunder.history.op import MAINTENANCE, NEMESIS
@@ -88,4 +89,8 @@ def prove_maintenance(history: History) -> Proof:
     counts = (
         f"{name} {sum(each.has_worked for each in own)} of {len(own)}" for name, own in attempts.items()
     )
-    return mark_met(OBLIGATION, f"operations that worked: {', '.join(counts)}")
+    return mark_met(
+        OBLIGATION,
+        f"operations that worked: {', '.join(counts)}",
+        Scope.of(history.select_observations(MAINTENANCE), "attempts"),
+    )

@@ -26,6 +26,7 @@ from sunder.checkers.health.faults import (
     find_strike,
     name_of,
 )
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -191,7 +192,8 @@ class Outages(Checker):
         if faults and allowed is not None and not history.header.simulated:
             undecided = _explain_unmeasured_outage(history, operations, faults, allowed)
         judged = allowed is not None and bool(history.header.families)
-        return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged)
+        scope = Scope.of(operations).counting(sum(map(history.weigh, operations)), "operations")
+        return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged, scope=scope)
 
 
 def _list_requests(history: History) -> Iterator[Operation]:

@@ -7,6 +7,7 @@ node how many were intact, and which were not.
 import msgspec
 
 from sunder.checkers.health.formation import serving
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history.history import History, Operation
 
@@ -62,7 +63,9 @@ class Preload(Checker):
             proof = mark_unmet(self.name, why)
         elif complete:
             proof = mark_met(
-                self.name, f"{reads[0][1].asked} values were read back through {', '.join(complete)}"
+                self.name,
+                f"{reads[0][1].asked} values were read back through {', '.join(complete)}",
+                Scope.of((op for op, _ in reads), nodes=complete).counting(reads[0][1].asked, "values"),
             )
         else:
             proof = mark_unmet(self.name, "the preloaded data was never read back")

@@ -11,6 +11,7 @@ import msgspec
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
 from sunder.checkers.health.faults import HEAL_OF, description, evidence, family_of
 from sunder.checkers.health.restore import Restored, restores
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -97,7 +98,8 @@ class Properties(Checker):
             _proof(history, name, answers.get(name, []), calls)
             for name in guaranteed.always | guaranteed.grows
         ]
-        return conclude(history, self, found, evidence=counts, proofs=proofs)
+        scope = None if proofs else Scope.of(history.select_observations("property"), "answers")
+        return conclude(history, self, found, evidence=counts, proofs=proofs, scope=scope)
 
 
 def _calls(history: History) -> list[tuple[Operation, dict[str, Calls]]]:
@@ -125,7 +127,9 @@ def _proof(
     if all(op.value == {} for op in answers):
         return mark_unmet(obligation, f"`{name}` never returned a fact, so there was nothing to compare")
     if not calls:
-        return mark_met(obligation, f"{len(answers):,} different answers were recorded")
+        return mark_met(
+            obligation, f"{len(answers):,} different answers were recorded", Scope.of(answers, "answers")
+        )
     if problem := explain_stop(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
         return mark_unmet(obligation, problem)
     for node, each in own:
@@ -137,9 +141,14 @@ def _proof(
                 )
     errors = sum(each.errors for _, each in own)
     failed = f"; {errors:,} more calls got no answer" if errors else ""
-    nodes = ", ".join(str(node) for node, each in own if each.answers)
+    nodes, evaluations = (
+        [str(node) for node, each in own if each.answers],
+        sum(each.answers for _, each in own),
+    )
     return mark_met(
-        obligation, f"evaluated {how_often(sum(each.answers for _, each in own))} on {nodes}{failed}"
+        obligation,
+        f"evaluated {how_often(evaluations)} on {', '.join(nodes)}{failed}",
+        Scope.of_run(history, evaluations, "answers", nodes),
     )
 
 

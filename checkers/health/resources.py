@@ -16,6 +16,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -155,7 +156,8 @@ class Resources(Checker):
         evidence = {"samples": sum(map(len, samples.values())), "growth": msgspec.to_builtins(growth)}
         evidence |= {"summary": f"still growing at the end: {_summarize(growth)}"} if growth else {}
         undecided = "" if limits or samples else "no resources were measured, and no limit was set"
-        return conclude(history, self, found, undecided, evidence=evidence, proofs=proofs)
+        scope = None if limits else Scope.of(history.select_observations(OBSERVATION), "samples")
+        return conclude(history, self, found, undecided, evidence=evidence, proofs=proofs, scope=scope)
 
 
 Samples = dict[str, list[tuple[Operation, Usage]]]
@@ -205,7 +207,11 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
     if name == "disk" and not peaks[top]:
         return mark_unmet(obligation, f"the data directories stayed empty{advice}")
     count = sum(map(len, amounts.values()))
-    return mark_met(obligation, f"the highest of {count:,} samples is {resource.text(peaks[top])}, on {top}")
+    return mark_met(
+        obligation,
+        f"the highest of {count:,} samples is {resource.text(peaks[top])}, on {top}",
+        Scope.of(op for node in peaks for op, _ in samples[node]).counting(count, "samples"),
+    )
 
 
 def _percentiles(history: History) -> dict[str | None, int]:
@@ -223,7 +229,11 @@ def _prove_latency(history: History) -> Proof:
         )
     top = max(percentiles, key=percentiles.__getitem__)
     highest = RESOURCES["latency"].text(percentiles[top])
-    return mark_met("limit:latency", f"the highest 99th percentile is {highest}, through {top or 'any node'}")
+    return mark_met(
+        "limit:latency",
+        f"the highest 99th percentile is {highest}, through {top or 'any node'}",
+        Scope.of_answers(history).counting(history.timeline.tally().ok, "operations"),
+    )
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:

@@ -23,6 +23,7 @@ from sunder.checkers.health.faults import (
     seen_after,
 )
 from sunder.checkers.health.maintenance import MISTAKES
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -146,12 +147,21 @@ def _proof(history: History, done: list[Restored], failed: list[Operation], mark
             )
         if marked.nodes("empty"):
             return mark_unmet(name, f"the restore did not bring {marked.key} back on {marked.nodes('empty')}")
+    scope = Scope.of(history.select_observations("restored"), nodes=history.header.serving)
     if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in markers):
-        return mark_met(name, f"{proved} of {len(done)} restores undid a write that came after the backup")
+        return mark_met(
+            name,
+            f"{proved} of {len(done)} restores undid a write that came after the backup",
+            scope.counting(proved, "restores"),
+        )
     if not markers:
         return mark_unmet(name, "the history does not show whether the restore had an effect")
     if undone := _undone_record(history, done):
-        return mark_met(name, f"no marker could be written, but the restore took back the record {undone}")
+        return mark_met(
+            name,
+            f"no marker could be written, but the restore took back the record {undone}",
+            scope.counting(1, "restores"),
+        )
     return mark_unmet(
         name,
         "nothing shows that the restore had an effect, because no marker could be written before and after the backup. "

@@ -13,6 +13,7 @@ import msgspec
 
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.transactions import transaction
 from sunder.checkers.transactions.isolation import Transactions
 from sunder.checkers.verdict import (
@@ -43,7 +44,8 @@ class Causal(Checker):
 
     def check(self, history: History) -> Verdict:
         found, undecided, evidence = judge_as_transactions(history, "causal")
-        return conclude(history, self, found, undecided, evidence=evidence)
+        scope = Scope.of_answers(history, "get", "put", "cas", "delete")
+        return conclude(history, self, found, undecided, evidence=evidence, scope=scope)
 
 
 def judge_as_transactions(history: History, level: str) -> tuple[list[Anomaly], str, dict[str, Any]]:

@@ -24,6 +24,7 @@ from sunder.checkers.registers.model import (
     register,
     stale_read,
 )
+from sunder.checkers.scope import Scope
 from sunder.checkers.search import Result, search, shrink
 from sunder.checkers.verdict import (
     Anomaly,
@@ -90,7 +91,10 @@ class Linearizability(Checker):
             and (why := explain_untested(read=reads, changed=changed))
         ):
             undecided.append(why)
-        return conclude(history, self, found, undecided, evidence={"objects": number, "reads": reads})
+        scope = Scope.of_answers(history, *(() if guarantee.model else KINDS))
+        return conclude(
+            history, self, found, undecided, evidence={"objects": number, "reads": reads}, scope=scope
+        )
 
 
 def _judge_all(

@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Any
 
 from sunder.checkers.guarantees import LockGuarantee, guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import UNCHANGED, Process
@@ -48,7 +49,8 @@ class Lock(Checker):
         evidence = {"locks": len(locks), "acquired": sum(map(len, acquired))}
         undecided = "" if tested else f"no lock was acquired more than once{how}, so nothing was tested"
         undecided = undecided or next(filter(None, (_leak(key, ops) for key, ops in locks.items())), "")
-        return conclude(history, self, found, undecided, evidence=evidence)
+        scope = Scope.of_answers(history, "acquire", "release")
+        return conclude(history, self, found, undecided, evidence=evidence, scope=scope)
 
 
 def _leak(key: Any, ops: list[Operation]) -> str:

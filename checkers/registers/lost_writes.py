@@ -30,6 +30,7 @@ from sunder.checkers.registers.overwrites import (
 )
 from sunder.checkers.registers.overwrites import get_found_value as value_found
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -107,7 +108,10 @@ class LostWrites(Checker):
             )
         if not (undecided or counts.acknowledged):
             undecided.append("no put was acknowledged, so none could be lost")
-        return conclude(history, self, found, undecided, counts=counts, evidence=cap_list("lost", missing))
+        scope = Scope.of_answers(history, "put", "cas", "delete").counting(counts.acknowledged, "writes")
+        return conclude(
+            history, self, found, undecided, counts=counts, evidence=cap_list("lost", missing), scope=scope
+        )
 
     def _check_registers(self, history: History) -> Verdict:
         state, counts, found = _FinalState(history), RegisterLossCounts(), Findings(self.rank)
@@ -132,6 +136,7 @@ class LostWrites(Checker):
         if not (undecided or counts.acknowledged):
             undecided.append("no write was acknowledged, so none could be lost")
         allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); guarantee `no lost writes` to judge this"
+        scope = Scope.of_answers(history, "put", "cas", "delete").counting(counts.acknowledged, "writes")
         return conclude(
             history,
             self,
@@ -140,6 +145,7 @@ class LostWrites(Checker):
             counts=counts,
             evidence=cap_list("lost", missing),
             not_judged=[allowed] if counts.clobbered_in_order else [],
+            scope=scope,
         )
 
 

@@ -14,6 +14,7 @@ import msgspec
 from sunder.checkers.observations import Stage, find_home_replicas, keys_with_hints, stage
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, get_guarantee_options
 from sunder.history.history import History, Operation
 
@@ -62,7 +63,8 @@ class Resurrection(Checker):
             undecided = ["no final read succeeded, so the state after recovery is unknown"]
         elif counts.covered == 0:
             undecided.append("no acknowledged write replaced anything")
-        return conclude(history, self, found, undecided, counts=counts)
+        scope = Scope.of_answers(history, "put", "delete").counting(counts.covered, "replaced values")
+        return conclude(history, self, found, undecided, counts=counts, scope=scope)
 
 
 def _after(history: History) -> Stage:

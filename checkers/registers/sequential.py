@@ -17,6 +17,7 @@ from sunder.checkers.registers.causal import judge_as_transactions
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registers.model import KINDS, register
 from sunder.checkers.registers.overwrites import sessions_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict, conclude
 from sunder.history.history import History, Operation
 
@@ -36,12 +37,14 @@ class Sequential(Checker):
         # A linearizable history is sequentially consistent, and real time makes its order much easier to find.
         strict = Linearizability().check(history)
         if strict.valid is Valid.VALID:
-            return conclude(history, self, evidence=strict.evidence)
+            scope = Scope.of_answers(history, "get", "put", "cas", "delete")
+            return conclude(history, self, evidence=strict.evidence, scope=scope)
         found, undecided, evidence = judge_as_transactions(history, "strong-session-serializable")
         reasons = [undecided] if undecided else []
         if not found and history.header.guarantees.get(self.name) == "ordered-sequential":
             found = _writes_out_of_order(history, reasons)
-        return conclude(history, self, found, reasons, evidence=evidence)
+        scope = Scope.of_answers(history, "get", "put", "cas", "delete")
+        return conclude(history, self, found, reasons, evidence=evidence, scope=scope)
 
 
 def _writes_out_of_order(history: History, undecided: list[str]) -> list[Anomaly]:

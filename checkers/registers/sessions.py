@@ -21,6 +21,7 @@ from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.registers.version_graph import Graph, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -116,13 +117,17 @@ class Sessions(Checker):
             plain = RegisterSessions(history, guarantee.kinds, found)
             plain.run()
             counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
-            return conclude(history, self, found, _explain_undecided(counts, most), counts=counts)
+            scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
+            return conclude(
+                history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope
+            )
         for graph in version_graphs(history).values():
             wrong = Findings(self.rank) if graph.truncated else found
             _Judge(graph, guarantee, most, counts, wrong, history.once(sessions_of)).run()
             if graph.truncated:
                 counts.truncated_anomalies += wrong.kinds.total()
-        return conclude(history, self, found, _explain_undecided(counts, most), counts=counts)
+        scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
+        return conclude(history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope)
 
 
 def _explain_undecided(counts: SessionCounts, most: Limits) -> str:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.registers.sessions import Frontier
 from sunder.checkers.registers.version_graph import Graph, version_graphs
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, conclude
 from sunder.history.history import NEVER, History, Operation
 
@@ -65,7 +66,8 @@ class Staleness(Checker):
             if fresh < len(reads):
                 evidence["worst"] = max(reads, key=lambda r: (r.versions, r.behind_ns, -r.event)).event
         undecided = "" if reads else "no read began after an acknowledged write of its key"
-        return conclude(history, self, undecided=undecided, evidence=evidence, judged=False)
+        scope = Scope.of_answers(history, "get").counting(len(reads), "reads")
+        return conclude(history, self, undecided=undecided, evidence=evidence, judged=False, scope=scope)
 
 
 def keeps_siblings(graphs: Iterable[Graph]) -> bool:

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import NEVER, History, Malformed, Operation
 
@@ -155,6 +156,7 @@ class Watch(Checker):
             open_writes |= left
             settled |= {write.index for write in unshown} - left
         unseen = len(open_writes - settled)
+        scope = Scope.of_answers(history, "watch").counting(len(known), "changes")
         return conclude(
             history,
             self,
@@ -166,6 +168,7 @@ class Watch(Checker):
                 "unseen": unseen,
                 **_count_streams(answers),
             },
+            scope=scope,
         )
 
 

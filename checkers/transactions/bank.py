@@ -8,6 +8,7 @@ from sunder.checkers.consistency import Judgement, bank, judge_order
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, BankGuarantee, guarantee_of
 from sunder.checkers.isolation_levels import STRICTEST
 from sunder.checkers.isolation_levels import read_guarantee as guaranteed_level
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, explain_untested, garbled_answers
 from sunder.history.history import History, Operation
 from sunder.history.shape import Balances
@@ -79,8 +80,15 @@ class Bank(Checker):
         undecided = explain_untested(read=first or (reads and total is not None), changed=changed)
         if not undecided and total is None and len(reads) == len(first):
             undecided = "only one read succeeded, so no totals were compared; repeat the test with more reads"
+        scope = Scope.of(reads, "reads")
         return conclude(
-            history, self, found, undecided, evidence={"reads": len(reads)}, not_judged=not_judged
+            history,
+            self,
+            found,
+            undecided,
+            evidence={"reads": len(reads)},
+            not_judged=not_judged,
+            scope=scope,
         )
 
 

@@ -10,6 +10,7 @@ import msgspec
 from sunder.checkers import isolation_levels as levels
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.isolation_levels import Guarantee as Isolation
+from sunder.checkers.scope import Scope
 from sunder.checkers.transactions import cycles, dependencies, durability, explanation, registers
 from sunder.checkers.transactions.selection import Selection, select, select_all
 from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
@@ -106,12 +107,14 @@ class Transactions(Checker):
                 if name not in (*out, *unknown) and (guarantee.timed or name not in levels.NEED_TIMES)
             ],
         }
+        scope = Scope.of_answers(history, "txn").counting(selected.committed, "transactions")
         return conclude(
             history,
             self,
             anomalies,
             _explain_undecided(selected, guarantee.level, unknown),
             evidence=evidence,
+            scope=scope,
         )
 
 

@@ -6,6 +6,7 @@ succeed. See Jepsen's adya workload.
 
 from itertools import combinations
 
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import History
 
@@ -36,4 +37,5 @@ class WriteSkew(Checker):
         undecided = (
             "" if tested else "no two inserts of a pair ran at the same time, so write skew was impossible"
         )
-        return conclude(history, self, found, undecided, evidence=evidence)
+        scope = Scope.of_answers(history, "insert").counting(tested, "pairs")
+        return conclude(history, self, found, undecided, evidence=evidence, scope=scope)

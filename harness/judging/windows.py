@@ -32,7 +32,8 @@ from xxhash import xxh3_64_intdigest
 from sunder.checkers.obligations import Decision, checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.running import check_all, run_checker
-from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, reason_of
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.outline import Outline
 from sunder.harness.judging.verdicts import Judged
@@ -127,6 +128,8 @@ class WindowJudge:
         """For each checker, the smallest window that was valid."""
         self._examples: dict[str, Verdict] = {}
         """For each checker, a valid verdict."""
+        self._scopes: dict[tuple[str, str], Scope] = {}
+        """For each checker and obligation, what the valid windows cover together."""
         self._invalid: list[_Window] = []
         self._announced: set[str] = set()
         self._changed: set[str] = set()
@@ -308,15 +311,24 @@ class WindowJudge:
             for part, own in ((history, [n for n in self._checkers if n not in names]), (ended, names))
             for verdict in (check_all(part, own, witnesses=False) if own else ())
         }
+        counted = {*found} - {*window.verdicts} if window.places else set[str]()
         window.verdicts = {}
         window.had_companions = self._companions.keys() >= {*self._checkers}
         for name, (verdict, part) in found.items():
             if verdict.valid is Valid.VALID:
                 self._examples[name] = verdict
+                self._cover(verdict, is_counted=name in counted)
                 if name not in self._companions or len(part.events) < len(self._companions[name]):
                     self._companions[name] = part.events
             elif verdict.valid is not Valid.UNKNOWN or not self._is_only_idle(name, part):
                 self._note(window, verdict if part is history else _without_stand_ins(history, verdict))
+
+    def _cover(self, verdict: Verdict, *, is_counted: bool) -> None:
+        """Adds the scope of a valid window to that of the run. A window that is judged again counts once."""
+        for proof in verdict.proofs:
+            known = self._scopes.get(key := (verdict.checker, proof.obligation))
+            if proof.scope and not (known and is_counted):
+                self._scopes[key] = known + proof.scope if known else proof.scope
 
     def _describe_nodes(self, events: Sequence[Op]) -> list[Op]:
         """Returns the phases, and what was seen inside the nodes of the keys of these events."""
@@ -378,7 +390,12 @@ class WindowJudge:
         summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
         across = [f"{checker} across the borders of windows"] * (CHECKERS[checker].spans_keys and windows > 1)
         not_judged = "; ".join(filter(None, [example.not_judged, *across]))
-        return replace(example, evidence=evidence | {"summary": summary}, not_judged=not_judged, proofs=())
+        proofs = tuple(
+            mark_met(name, summary, scope) for (own, name), scope in self._scopes.items() if own == checker
+        )
+        return replace(
+            example, evidence=evidence | {"summary": summary}, not_judged=not_judged, proofs=proofs
+        )
 
     def _explain(self, window: _Window, verdict: Verdict) -> Verdict:
         """Judges an invalid window again, with the faults around it, and makes the witnesses small."""

@@ -10,7 +10,8 @@ from commands import command
 
 import sunder
 from sunder.checkers.obligations import Status, decide
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude, mark_met, mark_unmet
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Anomaly, Proof, Valid, Verdict, conclude, mark_met, mark_unmet
 from sunder.harness.config.registry import DATABASES
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -34,12 +35,17 @@ def test_an_obligation_without_a_checker_is_open() -> None:
 
 
 def test_an_obligation_that_its_checker_forgets_is_open() -> None:
-    decision = decide(NODES, [conclude(EMPTY, "crashes", proofs=[mark_met("node:n1", "it ran")])])
+    decision = decide(
+        NODES, [conclude(EMPTY, "crashes", proofs=[mark_met("node:n1", "it ran", Scope(1, "processes"))])]
+    )
     assert decision.message == "unknown: node:n2: the checker crashes found no evidence for it"
 
 
 def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
-    proofs = [mark_met("node:n1", "it ran"), mark_met("node:n2", "it ran")]
+    proofs = [
+        mark_met("node:n1", "it ran", Scope(1, "processes")),
+        mark_met("node:n2", "it ran", Scope(1, "processes")),
+    ]
     many = conclude(EMPTY, "crashes", [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
     assert decide(NODES, [many], {"node:n1": "known"}).message == "invalid: crashes: n2 crashed"
     doubtful = conclude(
@@ -49,7 +55,9 @@ def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
 
 
 def test_a_waived_obligation_says_what_it_would_have_been() -> None:
-    found = conclude(EMPTY, "crashes", [crash("n1")], proofs=[mark_met("node:n2", "it ran")])
+    found = conclude(
+        EMPTY, "crashes", [crash("n1")], proofs=[mark_met("node:n2", "it ran", Scope(1, "processes"))]
+    )
     decision = decide(NODES, [found], {"node:n1": "known"})
     assert decision.message == "valid: all checks passed (crashes), but the user has waived node:n1"
     assert decision.obligations[0].text == "known; it would be broken: n1 crashed"
@@ -220,3 +228,22 @@ def test_a_guarantee_means_what_it_says(
             guarantees_of(Mine(), workload)
     else:
         assert terms.items() <= guarantees_of(Mine(), workload)[workload].items()
+
+
+@pytest.mark.parametrize(
+    "verdict",
+    [
+        conclude(EMPTY, "cart"),
+        conclude(EMPTY, "cart", scope=Scope(0, "reads")),
+        conclude(EMPTY, "cart", proofs=[Proof("cart", True, "believe me")]),
+        Verdict(checker="cart", valid=Valid.VALID),
+    ],
+)
+def test_no_obligation_is_met_without_a_proof_that_covers_something(verdict: Verdict) -> None:
+    assert decide(["cart"], [verdict]).verdict is Valid.UNKNOWN
+
+
+def test_a_met_obligation_says_what_its_proof_covers() -> None:
+    scope = Scope(3, "reads", ("n1",), 5, 9)
+    decision = decide(["cart"], [conclude(EMPTY, "cart", scope=scope)])
+    assert (decision.verdict, decision.obligations[0].scope) == (Valid.VALID, scope)

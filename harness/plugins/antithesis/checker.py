@@ -8,6 +8,7 @@ import msgspec
 
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.logs import last_fault, when
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -114,4 +115,8 @@ def _prove(
     if history.header.families and not has_met_faults:
         return mark_unmet(name, "no command ran while a fault struck: shorten --nemesis-interval")
     counts = [f"{each} {how_often(succeeded.count(each))}" for each in dict.fromkeys(succeeded)]
-    return mark_met(name, f"these commands exited with 0: {', '.join(counts)}")
+    return mark_met(
+        name,
+        f"these commands exited with 0: {', '.join(counts)}",
+        Scope.of((op for op, _ in ran if op.type == "ok"), "commands"),
+    )

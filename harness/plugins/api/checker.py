@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import guarantee_of
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
@@ -109,10 +110,11 @@ class Api(Checker):
             judged.append(each.seen)
         kinds, pairs = _find_kinds(tested, known), _count_pairs(judged)
         loose = _list_loose_fields(known)
+        scope = Scope.of_answers(history)
         proofs = [
-            _prove_comparison(history) or _prove_orders(known, explained, len(tested) - len(judged)),
-            _prove_effects(known),
-            _prove_coverage(declared, tested, pairs),
+            _prove_comparison(history) or _prove_orders(known, explained, len(tested) - len(judged), scope),
+            _prove_effects(known, scope),
+            _prove_coverage(declared, tested, pairs, scope),
         ]
         unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
         evidence = {
@@ -294,7 +296,7 @@ def _show(value: Any) -> str:
 # Obligations
 
 
-def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof:
+def _prove_orders(known: Specification, explained: int, undecided: int, scope: Scope) -> Proof:
     for identity, leaf in known.variation.random.items():
         return mark_unmet(
             "api",
@@ -309,7 +311,9 @@ def _prove_orders(known: Specification, explained: int, undecided: int) -> Proof
         )
     if not explained:
         return mark_unmet("api", "no case got its answers, so nothing was tested")
-    return mark_met("api", f"a serial order explains each of {explained:,} cases")
+    return mark_met(
+        "api", f"a serial order explains each of {explained:,} cases", scope.counting(explained, "cases")
+    )
 
 
 def _prove_comparison(history: History) -> Proof | None:
@@ -332,11 +336,15 @@ def _read_error(op: Operation) -> str:
     return str(op.complete.error) if op.complete else "the history ends first"
 
 
-def _prove_effects(known: Specification) -> Proof:
+def _prove_effects(known: Specification, scope: Scope) -> Proof:
     """A database that ignores all writes agrees with itself. So do answers in which everything is masked."""
     shown = {method for case in known.cases.values() for method in known.list_effects(case)}
     if shown:
-        return mark_met("effects", f"writes changed what {_name_some(sorted(shown))} returned")
+        return mark_met(
+            "effects",
+            f"writes changed what {_name_some(sorted(shown))} returned",
+            scope.counting(len(shown), "methods"),
+        )
     loose = _list_loose_fields(known)
     masked = f"; {_name_some(loose)} cannot be compared" if loose else ""
     return mark_unmet(
@@ -347,7 +355,7 @@ def _prove_effects(known: Specification) -> Proof:
 
 
 def _prove_coverage(
-    declared: ApiGuarantee, tested: Sequence[Tested], judged: Counter[tuple[str, str]]
+    declared: ApiGuarantee, tested: Sequence[Tested], judged: Counter[tuple[str, str]], scope: Scope
 ) -> Proof:
     made = [
         (each.seen.case.calls[i].method, answer) for each in tested for i, answer in each.seen.answers.items()
@@ -363,7 +371,9 @@ def _prove_coverage(
             )
             return mark_unmet("pairs", f"{method} never returned an answer: {why}")
     if not any(each.seen.case.burst for each in tested):
-        return mark_met("pairs", f"all {len(declared.methods)} operations answered; no case had a burst")
+        return mark_met(
+            "pairs", f"all {len(declared.methods)} operations answered; no case had a burst", scope
+        )
     sent = {_sort(a.method, b.method) for each in tested for a, b in combinations(each.seen.case.burst, 2)}
     wanted = _list_pairs(declared)
     if missing := [pair for pair in wanted if pair not in sent]:
@@ -376,7 +386,9 @@ def _prove_coverage(
         return mark_unmet(
             "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
         )
-    return mark_met("pairs", f"all {len(wanted)} pairs of operations ran at once")
+    return mark_met(
+        "pairs", f"all {len(wanted)} pairs of operations ran at once", scope.counting(len(wanted), "pairs")
+    )
 
 
 def _list_pairs(declared: ApiGuarantee) -> list[tuple[str, str]]:

@@ -347,6 +347,7 @@ def obligations(found: Sequence[Obligation]) -> Markup:
             ),
             "What must be true": el("span", each.claim, class_="hint"),
             "Evidence": format_message(cut(each.text, LOG_TEXT_MAX)),
+            "Covers": el("span", cut(str(each.scope or ""), LOG_TEXT_MAX), class_="hint"),
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )

@@ -132,6 +132,9 @@ class Watcher:
     def check(self, node: str, invariant: Invariant) -> None:
         """Called at the moment of a claim. It must not change any node."""
 
+    def finish(self) -> None:
+        """Records how much it has checked. Called before the nodes stop."""
+
     def list_situations(self) -> dict[str, bool]:
         """Returns the rare situations that it can recognize, and whether each has occurred."""
         return {}
@@ -229,6 +232,7 @@ class SimWorld:
 
     async def stop(self) -> None:
         await self.sleep(0)
+        self.watcher.finish()
         self._stop_nodes()
 
     def node(self, name: str) -> NodeControl:

@@ -74,7 +74,7 @@ class Banners(sunder.Checker):
         return {"Banners": "<b>one</b>"}
 
     def check(self, history):
-        proofs = [mark_met(f"banner:{each.value}", "seen") for each in history.select_observations("banner")]
+        proofs = [mark_met(f"banner:{each.value}", "seen", sunder.Scope.of([each])) for each in history.select_observations("banner")]
         return sunder.conclude(history, self, proofs=proofs, judged=True)
 
 

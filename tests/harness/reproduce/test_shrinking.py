@@ -262,7 +262,9 @@ def test_an_emitted_test_contains_foreign_values_only_as_data(said: str) -> None
 
 CONDEMNS = '''"""A checker that condemns whatever was read."""
 
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, conclude
+from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import anomaly
 
 
@@ -272,7 +274,7 @@ class Read(Checker):
     def check(self, history):
         reads = [op for op in history.client if op.f == "get" and op.type == "ok"][:1]
         bad = [anomaly("read", op.key, f"{op.key} was read", [(op, "reads")]) for op in reads]
-        return conclude(history, self.name, anomalies=bad, judged=True)
+        return conclude(history, self.name, anomalies=bad, judged=True, scope=Scope.of(history.client))
 '''
 
 

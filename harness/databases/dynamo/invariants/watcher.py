@@ -1,9 +1,11 @@
 """Connects the checks of invariants, and the search for rare situations, to a simulated run."""
 
+from collections import Counter
 from contextlib import suppress
 
 import msgspec
 
+from sunder.checkers.dynamo.invariants import CHECKED
 from sunder.harness.databases.dynamo.invariants.checks import Invariants
 from sunder.harness.databases.dynamo.invariants.situations import Situations
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
@@ -15,8 +17,11 @@ class StoreWatcher(Watcher):
     def __init__(self, world: SimWorld) -> None:
         self.invariants = Invariants(world.machines, world.reachability, lambda: world.loop.now_ns)
         self._situations = Situations(world.machines, world.network)
+        self._checked = Counter[str]()
+        self._recorder: Recorder | None = None
 
     def report_to(self, recorder: Recorder) -> None:
+        self._recorder = recorder
         self.invariants.report = lambda broken: recorder.observe(
             "invariant", msgspec.to_builtins(broken), broken.key, broken.node
         )
@@ -25,6 +30,11 @@ class StoreWatcher(Watcher):
         with suppress(msgspec.DecodeError):  # a record is damaged, and other checkers judge that
             self._situations.look(node, invariant)
             self.invariants.check(node, invariant)
+            self._checked[node] += 1
+
+    def finish(self) -> None:
+        if self._recorder is not None:
+            self._recorder.observe(CHECKED, dict(self._checked))
 
     def list_situations(self) -> dict[str, bool]:
         return self._situations.list_reached()
