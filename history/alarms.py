@@ -17,6 +17,12 @@ RESTARTED = "its wrapper started it again"
 REPLACED = "another process took over its port"
 """How a server exited that a manager such as Patroni, or a command of the user, may have stopped on purpose."""
 
+VANISHED = "its server was gone, and only shells and idle programs were left"
+"""How a server exited that ran in the background, if no program on its node could have decided to stop it."""
+
+MANAGED = "its server was gone, and another program went on"
+"""How a server exited that a manager may have stopped on purpose, if no other process has taken over its port."""
+
 SHELL_NOTICE = (
     r"(?:^|: line \d+: +\d+ )(?:Aborted|Bus error|Illegal instruction|Floating point exception)"
     r"(?: \(core dumped\)|$|  )|\(terminated by SIG(?:ABRT|BUS|ILL|FPE|SEGV)\b"
@@ -36,6 +42,8 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What sunder did to end the process, such as sending SIGKILL. Empty if it did nothing."""
     program: str = ""
     """The name of the program, if the node runs several."""
+    is_job: bool = False
+    """Whether the program has no port for clients, and was never seen to listen on another one."""
 
 
 class Processes(msgspec.Struct, frozen=True):
@@ -44,6 +52,8 @@ class Processes(msgspec.Struct, frozen=True):
     exits: tuple[Exit, ...] = ()
     down: dict[str, str] = {}
     """The nodes that did not serve clients at the end of the run, with the reasons."""
+    up: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    """What shows that each of the others was back. Missing in older histories, and if the run had no recovery."""
 
 
 Alarm = Literal["assertion", "crash", "sanitizer", "race", "thread", "recovered", "traceback", "disk"]

@@ -146,6 +146,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     supporting: tuple[str, ...] = ()
     """Those of the nodes that get faults but no clients, such as coordinators and proxies."""
+    others: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The services that run beside the nodes, and get neither clients nor faults."""
     guarantees: dict[str, Any] = {}
     """Maps a checker's name to the guarantee that it judges (docs/reference/checkers.md). A checker without a guarantee only
     collects statistics, and reports no anomalies."""
@@ -162,6 +164,11 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The checkers that the user has named. If there are any, no other checker measures anything."""
     windows: bool | msgspec.UnsetType = msgspec.UNSET
     """True if each generation of keys is judged alone (workloads/keys.py)."""
+
+    @property
+    def watched(self) -> tuple[str, ...]:
+        """The nodes and the other services. The exits and the logs of all of them are judged."""
+        return (*self.nodes, *(self.others or ()))
 
     @property
     def serving(self) -> tuple[str, ...]:

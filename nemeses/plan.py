@@ -103,12 +103,17 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     """Whether nodes may restart one by one. The nemesis must then be able to go on while a node waits for the others."""
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
+    exclusions: Mapping[str, set[str]] = {}
+    """The families that must not hit a node."""
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
         found = (*self.nodes, *self.spares, *(self.supporting if family in SUPPORT_FAMILIES else ()))
         if self.destructible is not None and family in DESTRUCTIVE:
             found = self.destructible(part)
         only_links = FAMILY[family].affects == "links"
+        if self.exclusions:
+            found = tuple(node for node in found if family not in self.exclusions.get(node, ()))
+            found = () if only_links and len(found) == 1 else found
         return found if only_links else tuple(node for node in found if node not in self.protected)
 
 

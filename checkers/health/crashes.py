@@ -12,7 +12,7 @@ import msgspec
 from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.health import expected, logs
 from sunder.checkers.health.expected import Window
-from sunder.checkers.health.faults import family_of
+from sunder.checkers.health.faults import HEAL_OF, family_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -26,7 +26,16 @@ from sunder.checkers.verdict import (
     mark_met,
     mark_unmet,
 )
-from sunder.history.alarms import REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
+from sunder.history.alarms import (
+    MANAGED,
+    REPLACED,
+    RESTARTED,
+    STARTING_CLUSTER,
+    VANISHED,
+    Exit,
+    Match,
+    Processes,
+)
 from sunder.history.cluster_state import (
     OUT_OF_MEMORY,
     POD_DELETED,
@@ -44,7 +53,7 @@ FATAL_SIGNALS = {
 }
 """Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
 
-KILLED, TERMINATED = "exit status 137", "exit status 143"
+FINISHED, KILLED, TERMINATED = "exit status 0", "exit status 137", "exit status 143"
 
 UNCAUGHT_EXITS = ("exit status 1", TERMINATED)
 """How Python exits after an uncaught exception, and how a shell around it exits if both got SIGTERM."""
@@ -65,6 +74,9 @@ NEAR_NS = 10_000_000_000
 EFFECT_NS = 5_000_000_000
 """The maximum time from a call of a user's fault until the exit that it causes."""
 
+REACTION_NS = 60_000_000_000
+"""The maximum time from the end of a fault until a manager or a client has reacted to it."""
+
 
 class Seen(NamedTuple):
     """An exit, and the observation that shows it."""
@@ -83,10 +95,11 @@ class Crashes(Checker):
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
-        return [f"node:{node}" for node in header.nodes] or [cls.name]
+        return [f"node:{node}" for node in header.watched] or [cls.name]
 
     def check(self, history: History) -> Verdict:
-        exits, down = _read_exits(history)
+        exits, last = _read_exits(history)
+        down = last.down
         for look in history.select_observations("absent"):
             down = _convert_observation(look, dict[str, str]) | down
         try:
@@ -97,9 +110,11 @@ class Crashes(Checker):
         proofs: list[Proof] = []
         excepted: list[str] = []
         unjudged: list[str] = []
-        for node in history.header.nodes:
+        for node in history.header.watched:
             own = [each for each in exits if each.exit.node == node]
-            judged = _Node(history, node, said.get(node, []))
+            judged = _Node(
+                history, node, said.get(node, []), None if last.up is msgspec.UNSET else last.up.get(node, "")
+            )
             for seen in own:
                 judged.add(seen)
             found += judged.crashes.values()
@@ -115,7 +130,9 @@ class Crashes(Checker):
 class _Node:
     """Judges the exits of one node, in order of time."""
 
-    def __init__(self, history: History, node: str, matches: list[Match]) -> None:
+    def __init__(self, history: History, node: str, matches: list[Match], up: str | None) -> None:
+        """`up` shows that the node was back at the end. It is None if the history does not record this."""
+        self._up = up
         self._history = history
         self._node = node
         self._matches = matches
@@ -136,7 +153,12 @@ class _Node:
         said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
         window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
         alarm = _alarm_before(ended, said)
-        if ended.how == RESTARTED and alarm and alarm.kind == "last" and (how := _signal_in(alarm)):
+        if (
+            ended.how in (RESTARTED, VANISHED)
+            and alarm
+            and alarm.kind == "last"
+            and (how := _signal_in(alarm))
+        ):
             ended = msgspec.structs.replace(ended, how=how)
         if _is_caused(self._history, ended, alarm):
             self._caused += 1
@@ -146,10 +168,14 @@ class _Node:
                 )
         elif window is not None:
             self.excepted.append(f"an exit of {self._node}, {window}")
-        elif ended.how == REPLACED:  # if it has crashed, `logs` reports the alarm
-            self.unjudged.append(
-                f"the server on {self._node} was replaced{logs.when(ended.at_ns)}, perhaps on purpose"
-            )
+        elif ended.how in (REPLACED, MANAGED):  # if it has crashed, `logs` reports the alarm
+            self._add_managed(ended)
+        elif self._node not in self._history.header.nodes and self._may_end(ended, alarm):
+            if not (ended.is_job and ended.how == FINISHED):
+                self._doubts.append(
+                    f"{self._node} exited{logs.when(ended.at_ns)} ({ended.how}), and sunder cannot tell whether it "
+                    f"may: read its log, and if it may, waive node:{self._node}"
+                )
         elif ended.how in FROM_OUTSIDE and (alarm is None or alarm.kind == "last"):
             how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
             self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({how}): {hint}")
@@ -157,19 +183,47 @@ class _Node:
             crash = _crash(self._history, seen, alarm)
             self.crashes.setdefault(crash.origin, crash)
 
+    def _add_managed(self, ended: Exit) -> None:
+        """A manager may stop its server because of a fault on any node, for example to follow a new leader."""
+        what = "was replaced" if ended.how == REPLACED else "exited"
+        what = f"the server on {self._node} {what}{logs.when(ended.at_ns)}"
+        if (ended.how == REPLACED and self._up is None) or _follows_fault(self._history, ended):
+            self.unjudged.append(f"{what}, perhaps on purpose")
+        else:
+            self._doubts.append(f"{what} without a fault, and only its parent knows why: read its log")
+
+    def _may_end(self, ended: Exit, alarm: Match | None) -> bool:
+        """Whether a service without faults may have finished, or may be a client that has given up under a fault."""
+        is_quiet = ended.how not in FATAL_SIGNALS and (alarm is None or alarm.kind == "last")
+        return ended.how == FINISHED or (ended.is_job and is_quiet and _follows_fault(self._history, ended))
+
     def proof(self, down: str | None) -> Proof:
         name = f"node:{self._node}"
         if self._doubts:
             return mark_unmet(name, self._doubts[0])
         if down is not None:
             return mark_unmet(name, f"{self._node} did not serve clients again after the last fault ({down})")
+        if self._up == "":
+            return mark_unmet(name, f"nothing shows that {self._node} was back after the last fault")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
+        caused += f"; at the end, {self._up}" if self._up else ""
         never = "showed no crash" if self.unjudged else "never crashed"
         return mark_met(
             name,
             "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]),
             Scope.of_run(self._history, self._caused + 1, "processes", [self._node]),
         )
+
+
+def _follows_fault(history: History, ended: Exit) -> bool:
+    """Whether a process has ended during a fault, or soon after its heal."""
+    for fault in expected.disruptions(history):
+        if fault.invoke.time <= ended.at_ns:
+            hit = expected.nodes_hit(fault, history.header.nodes)
+            end_ns = expected.end_ns(history, fault, hit) if fault.f in HEAL_OF else fault.end_ns
+            if ended.running_ns - REACTION_NS <= end_ns:
+                return True
+    return False
 
 
 def _signal_in(last: Match) -> str:
@@ -224,7 +278,7 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
     for op in history.nemesis:
         is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
         if op.f in ("custom", "end-custom") and op.possible and is_near:
-            clean = ("exit status 0", "", UNSEEN, RESTARTED) if family_of(op) in stopping else ()
+            clean = ("exit status 0", "", UNSEEN, RESTARTED, VANISHED) if family_of(op) in stopping else ()
             is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
             if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
                 return True
@@ -258,9 +312,9 @@ def _convert_observation(look: Operation, kind: type[T]) -> T:
         ) from None
 
 
-def _read_exits(history: History) -> tuple[list[Seen], dict[str, str]]:
-    """Returns the exits that the harness has recorded, and the nodes that were down at the end."""
+def _read_exits(history: History) -> tuple[list[Seen], Processes]:
+    """Returns the exits that the harness has recorded, and its last look at the processes."""
     for look in history.select_observations("processes")[-1:]:
         processes = _convert_observation(look, Processes)
-        return [Seen(each, look) for each in processes.exits], processes.down
+        return [Seen(each, look) for each in processes.exits], processes
     raise Undecidable("the nodes' processes were not observed")

@@ -113,7 +113,7 @@ class Logs(Checker):
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
-        return [f"log:{node}" for node in header.nodes] or [cls.name]
+        return [f"log:{node}" for node in header.watched] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         scan = read_scan(history)
@@ -121,7 +121,7 @@ class Logs(Checker):
         found: list[Anomaly] = []
         proofs: list[Proof] = []
         remarks: list[str] = []
-        for node in dict.fromkeys([*history.header.nodes, *scan.matches]):
+        for node in dict.fromkeys([*history.header.watched, *scan.matches]):
             said = scan.matches.get(node, [])
             alarms = [each for each in said if each.kind in self.rank]
             alike, excepted = _sorted_out(history, node, alarms, said)

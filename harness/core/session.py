@@ -265,6 +265,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         seed=test.seed,
         nodes=(*nodes, *test.supporting_nodes),
         supporting=test.supporting_nodes,
+        others=test.world.name_other_services(test.database) or msgspec.UNSET,
         guarantees=guaranteed
         | ({"outages": {"seconds_max": limit}} if limit else {})
         | ({"preload": True} if test.preload_mb else {})

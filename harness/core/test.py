@@ -148,6 +148,11 @@ class Test:
         return (*self.nodes, *self.supporting_nodes)
 
     @property
+    def watched(self) -> tuple[str, ...]:
+        """The names of all nodes and services whose exits and logs are judged."""
+        return (*self.all_nodes, *self.world.name_other_services(self.database))
+
+    @property
     def families(self) -> tuple[str, ...]:
         """The names of the families of faults."""
         chosen = (each.name for each in self.faults)

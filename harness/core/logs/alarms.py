@@ -544,7 +544,7 @@ def record_alarms(
     began_ns = world.summary().began_ns
     matches: dict[str, list[Match]] = {}
     more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
-    nodes = {*world.nodes, *cluster.test.supporting_nodes}
+    nodes = {*world.nodes, *cluster.test.watched}
     for node in sorted({*nodes, *cluster.assertions}):
         output = world.output(node) if node in nodes else Output("")
         found = scan(

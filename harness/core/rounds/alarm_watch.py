@@ -29,7 +29,7 @@ class AlarmWatch:
         processes = await world.processes(recovered=False)
         await world.copy_logs()
         exits = sum(not each.cause or each.how in FATAL_SIGNALS for each in processes.exits)
-        noisy = [node for node in session.test.all_nodes if self._has_new_alarm(node)]
+        noisy = [node for node in session.test.watched if self._has_new_alarm(node)]
         if noisy or exits > self._exits:
             self._exits = exits
             record_alarms(session.cluster, session.nemesis.families, [processes], session.recorder)

@@ -18,7 +18,7 @@ from zlib import crc32
 
 import msgspec
 
-from sunder.harness.common.tasks import explain_delay
+from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
@@ -26,7 +26,7 @@ from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, 
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
 from sunder.harness.worlds.containers.services import ENVIRONMENT, VOLUME, ContainerService, pack_volume
-from sunder.harness.worlds.nodes.node import NotReady, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem, reason_in
 from sunder.harness.worlds.nodes.program import SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive
 
@@ -114,6 +114,12 @@ class ComposeContainers(ForeignContainers):
     async def check(self, nodes: Mapping[str, RunningNode]) -> None:
         await super().check(nodes)
         await self._create(self._check_jobs)
+
+    async def watch_others(self) -> dict[str, RunningNode]:
+        idle = Program(port=0, ready=connection_problem)
+        others = await concurrently(self._attach(name, idle) for name in self._others)
+        await concurrently(each.adopt(self._began_ns) for each in others)
+        return {each.name: each for each in others}
 
     def _check_jobs(self) -> None:
         """Raises NotReady if a service without faults has failed, because it may have had to prepare the database."""
@@ -232,7 +238,7 @@ class ComposeContainers(ForeignContainers):
     def _gets_sdk_file(self, name: str) -> bool:
         service = self._project.services[name]
         is_free = self._has_template or SDK_OUTPUT not in service.get("environment", {})
-        return is_free and not service.get("read_only") and name in self._nodes
+        return is_free and not service.get("read_only")
 
     def _fixed_subnet(self, network: str) -> IPv4Network | None:
         """Returns the subnet of the file, if a service has a fixed address in it. Other files may mention this address."""

@@ -134,7 +134,7 @@ class ForeignContainers(Containers):
                 "The engine could not start the container that injects faults. This container needs an engine that runs as root: "
                 f"{trouble.explanation}"
             ) from None
-        made = ContainerNode(node, self._addresses[node], program, self._ids[node], client, helper)
+        made = ContainerNode(node, self._addresses.get(node, ""), program, self._ids[node], client, helper)
         made.replace_container = lambda program: self._create(self._replace, node, program)
         return made
 
@@ -313,7 +313,7 @@ class ForeignContainers(Containers):
         Raises DockerProblem if a volume would hide programs of the helper. The helper runs as root and sees the host's
         processes, so it must not run programs from a node's volume.
         """
-        if not self._data:
+        if not self._data or node not in self._nodes:
             return []
         binds: list[str] = []
         for mount in api.inspect_container(self._ids[node])["Mounts"]:

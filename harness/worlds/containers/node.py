@@ -135,6 +135,13 @@ class ContainerNode(RunningNode):
         # The new process may have exited already. Then only the state before the start shows that there was one.
         return await self._has_new_process() or self._has_ended
 
+    async def adopt(self, began_ns: int) -> None:
+        """Watches a container without starting it, because it may have done its job. `began_ns` is a wall-clock time."""
+        self._exited_ns, self._began, self._launches = began_ns, began_ns // 10**9, 1
+        if await self._has_new_process():
+            self._begin(time.monotonic_ns())
+        await self._ask(self._note_exits)
+
     async def await_last_restart(self, began_ns: int) -> None:
         """Waits until the container stays up. A program may exit until its peers are ready, and the engine restarts it.
 

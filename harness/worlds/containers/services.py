@@ -24,7 +24,7 @@ from sunder.harness.worlds.containers.engine import (
     take_socket,
 )
 from sunder.harness.worlds.containers.node import SDK_FILE, read_lines
-from sunder.harness.worlds.nodes.node import TREE
+from sunder.harness.worlds.nodes.listener import TREE
 from sunder.harness.worlds.nodes.program import SDK_OUTPUT
 from sunder.harness.worlds.nodes.provider import archive
 from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Outcome

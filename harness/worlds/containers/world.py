@@ -70,6 +70,15 @@ class ContainerWorld(RealWorld):
     def name_supporting_nodes(self, database: Database) -> tuple[str, ...]:
         return tuple(name for name, role in self.choose_roles(database).items() if role == "support")
 
+    def name_other_services(self, database: Database) -> tuple[str, ...]:
+        return tuple(name for name, role in self.choose_roles(database).items() if role == "other")
+
+    def list_exclusions(self, database: Database) -> dict[str, set[str]]:
+        from sunder.harness.worlds.containers.roles import read_exclusions
+
+        services = self.read_project(database).services if self.choose_roles(database) else {}
+        return {name: found for name, each in services.items() if (found := read_exclusions(each))}
+
     def describe_nodes(self, database: Database) -> str:
         if not (chosen := self.choose_roles(database)):
             return ""

@@ -9,7 +9,8 @@ from typing import ClassVar
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.agents.host import SERVICE
-from sunder.harness.worlds.nodes.node import LOG_S, POLL_S, TREE, NotReady, RunningNode
+from sunder.harness.worlds.nodes.listener import TREE
+from sunder.harness.worlds.nodes.node import LOG_S, POLL_S, NotReady, RunningNode
 from sunder.harness.worlds.nodes.remote import write_file
 from sunder.harness.worlds.processes import Signal
 from sunder.history.cluster_state import UNSEEN

@@ -1,6 +1,6 @@
-"""Notices that a wrapper on a node has replaced the process that serves clients.
+"""Notices that the process that serves clients has ended, although its node goes on.
 
-A shell loop or a supervisor hides the exit of the server, because the node's first process goes on. The server is the
+A shell or a supervisor hides the exit of the server, because the node's first process goes on. The server is the
 oldest process with the listening socket. It was replaced if it is gone, and another process listens on another socket.
 So a server may open its port again, or pass its socket on to a child.
 """
@@ -12,8 +12,27 @@ from typing import NamedTuple
 
 from sunder.harness.worlds.nodes.remote import Remote, print_file
 
+TREE = """
+tree=
+tree() {
+  local list each children
+  tree+=" $1"
+  for list in /proc/$1/task/*/children; do children=; read -r children <$list; for each in $children; do tree $each; done; done
+}
+"""
+"""A bash function that adds a process and all its descendants to the variable `tree`."""
+
 WRAPPERS = frozenset({"sh", "ash", "dash", "bash", "zsh", "busybox", "supervisord", "runsv", "supervise"})
 """Programs that start a server again, but never decide to stop it. A manager such as Patroni does both."""
+
+PASSIVE = WRAPPERS | {"sleep", "tail", "cat", "tee", "su", "tini", "dumb-init", "docker-init", "catatonit"}
+"""Programs that never decide to stop a server."""
+
+GONE_NS = 5_000_000_000
+"""How long to wait for a new server, or for the exit of the whole program, which says more."""
+
+EPHEMERAL = range(32768, 61000)
+"""The ports that Linux chooses if a program names none."""
 
 
 class Server(NamedTuple):
@@ -25,52 +44,77 @@ class Server(NamedTuple):
     """Whether one of the WRAPPERS has started the process."""
 
 
-class Replaced(NamedTuple):
+class Ended(NamedTuple):
     """A server that has exited between two times of `time.monotonic_ns`."""
 
     server: Server
     running_ns: int
     at_ns: int
+    has_manager: bool
+    """Whether another program may have stopped it on purpose."""
+    is_replaced: bool = False
 
 
 class Listener:
-    """Watches the server during one launch of a node's program."""
+    """Watches the server during one launch of a node's program. The methods raise NodeProblem."""
 
     def __init__(self, remote: Remote, port: int) -> None:
         self._remote = remote
-        self._port = port
+        self.port = port
         self.server: Server | None = None
         self._running_ns = 0
-        self._gone_ns = 0
+        self._ended: Ended | None = None
 
-    async def look(self) -> Replaced | None:
-        """Returns the earlier server, if another one has taken its place. Raises NodeProblem."""
+    async def look(self, first: int, *, is_last: bool = False) -> Ended | None:
+        """Returns the earlier server once, if it has exited. `first` is the first process of the node's program."""
         asked_ns, old = time.monotonic_ns(), self.server
-        if old is not None:
+        if old is not None and self._ended is None:
             fields = await self._stat(old.pid)
             if fields and fields[0] != "Z" and int(fields[19]) == old.started:
                 self._running_ns = asked_ns
                 return None
-            self._gone_ns = self._gone_ns or time.monotonic_ns()
-        if (new := await self._find()) is None or (old is not None and new[:2] == old[:2]):
+            elders = [] if old.is_wrapped else await self._list_elders(first, old)
+            has_manager = not (old.is_wrapped or (elders and all(PASSIVE & names for names in elders)))
+            self._ended = Ended(old, self._running_ns, time.monotonic_ns(), has_manager)
+        ended, new = self._ended, await self._find()
+        if old and new and new[:2] == old[:2]:  # only its first thread has exited
+            self._ended = None
             return None
-        replaced = old and Replaced(old, self._running_ns, self._gone_ns)
-        self.server, self._running_ns, self._gone_ns = new, asked_ns, 0
-        return replaced if old and not old.sockets & new.sockets else None
+        if ended and not (new or is_last or asked_ns > ended.at_ns + GONE_NS):
+            return None
+        self.server, self._running_ns, self._ended = new, asked_ns, None
+        if ended and new:
+            return None if ended.server.sockets & new.sockets else ended._replace(is_replaced=True)
+        return ended
+
+    async def list_ports(self) -> frozenset[int]:
+        """Returns the TCP ports on which the node listens for other machines."""
+        return frozenset(map(int, re.findall(r"(?m)^LISTEN +\d+ +\d+ +\S+:(\d+) ", await self._list(""))))
+
+    async def _list(self, options: str) -> str:
+        listed = (await self._remote.run(f"ss -Hltn {options} 2>/dev/null")).output
+        # Start scripts often run a temporary server that only they can reach.
+        return re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
+
+    async def _list_elders(self, first: int, server: Server) -> list[set[str]]:
+        """Returns the names of each process that is as old as a server, or older. Its children are younger."""
+        tree = (await self._remote.run(f"{{ {TREE} tree {first}; echo $tree; }} 2>/dev/null")).output
+        stats = {int(pid): await self._stat(int(pid)) for pid in re.findall(r"\d+", tree)}
+        alive = {pid: int(fields[19]) for pid, fields in stats.items() if fields and fields[0] != "Z"}
+        return [await self._name(pid) for pid, started in alive.items() if started <= server.started]
+
+    async def _name(self, pid: int) -> set[str]:
+        names = await self._remote.run(f"{{ readlink /proc/{pid}/exe; cat /proc/{pid}/comm; }} 2>/dev/null")
+        return {PurePosixPath(each).name for each in names.output.splitlines()}
 
     async def _find(self) -> Server | None:
-        listed = (await self._remote.run(f"ss -Hltnpe 'sport = :{self._port}' 2>/dev/null")).output
-        # Start scripts often run a temporary server that only they can reach.
-        listed = re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
+        listed = await self._list(f"-pe 'sport = :{self.port}'")
         stats = {int(pid): await self._stat(int(pid)) for pid in {*re.findall(r"pid=(\d+)", listed)}}
         if not (ages := [(int(fields[19]), pid) for pid, fields in stats.items() if fields]):
             return None
         started, pid = min(ages)
         parent, session = int(stats[pid][1]), stats[pid][3]
-        names = await self._remote.run(
-            f"{{ readlink /proc/{parent}/exe; cat /proc/{parent}/comm; }} 2>/dev/null"
-        )
-        programs = {PurePosixPath(each).name for each in names.output.splitlines()}
+        programs = await self._name(parent)
         # A process in another session is a daemon, which its parent may only have adopted.
         is_child = (await self._stat(parent))[3:4] == [session]
         is_wrapped = "s6-supervise" in programs or (is_child and bool(programs & WRAPPERS))

@@ -18,12 +18,12 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import IN_BACKGROUND, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
-from sunder.harness.worlds.nodes.listener import Listener
+from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
 from sunder.harness.worlds.processes import Signal, describe_signal
-from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, Exit
+from sunder.history.alarms import LEFT_CLUSTER, MANAGED, REPLACED, RESTARTED, VANISHED, Exit
 from sunder.history.generator import NEVER
 
 POLL_S = 0.01
@@ -41,17 +41,6 @@ CHANGE_S = 0.3
 """How long to watch whether a file changes."""
 CHILDREN_END_S = 2.0
 """The maximum time to wait until killed child processes have disappeared."""
-
-
-TREE = """
-tree=
-tree() {
-  local list each children
-  tree+=" $1"
-  for list in /proc/$1/task/*/children; do children=; read -r children <$list; for each in $children; do tree $each; done; done
-}
-"""
-"""A bash function that adds a process and all its descendants to the variable `tree`."""
 
 
 EXIT = f"{FOLDER}/exit"
@@ -130,6 +119,9 @@ class RunningNode:
     """Whether `exits` has the exit of the last process."""
     _has_failed = False
     """Whether `exits` has the exit of the first process, whose children still run."""
+    usual_ports = frozenset[int]()
+    """If the program has no port for clients, the ports on which it was first seen to listen during the run."""
+    _learns_ports = False
 
     def __init__(self, name: str, address: str, remote: Remote, program: Program) -> None:
         self.name = name
@@ -139,6 +131,8 @@ class RunningNode:
         self.late_ms = 0
         """How late packets can arrive because of an impairment of links."""
         self.peer = Peer(address, "")
+        self.neighbours: Mapping[str, RunningNode] = {}
+        """All nodes and other services, once they have started."""
         self.environment = dict(program.environment)
         """The environment variables for the next launch. Some faults add variables."""
         self.on_restart: Callable[[RunningNode], Awaitable[None]] | None = None
@@ -301,9 +295,9 @@ class RunningNode:
         if not self._watching.locked():
             async with self._watching:
                 self._has_searched &= not is_last
-                await self._notice_exits()
+                await self._notice_exits(is_last=is_last)
 
-    async def _notice_exits(self) -> None:
+    async def _notice_exits(self, *, is_last: bool = False) -> None:
         if not self._launches:
             return
         asked_ns = time.monotonic_ns()
@@ -324,9 +318,9 @@ class RunningNode:
         self._record([] if self._has_failed else ended, self._cause)
         self._has_ended |= is_dead
         self._running_ns = self._running_ns if is_dead else asked_ns
-        if self.program.port and not (is_dead or self._cause):
+        if not (is_dead or self._cause):
             with contextlib.suppress(NodeProblem):
-                await self._notice_replacement()
+                await self._watch_server(is_last=is_last)
 
     async def _read_log_files(self, is_dead: bool) -> None:
         if is_dead and self.root:  # the files of a container can be read only while it runs
@@ -373,15 +367,22 @@ class RunningNode:
         changed = [line.partition(" ")[0] for line in {*after.splitlines()} - {*before.splitlines()}]
         return sorted({files[link] for link in changed if link in files})
 
-    async def _notice_replacement(self) -> None:
-        """Records the exit of a server that another program on the node has started again."""
-        if (replaced := await self._listener.look()) is None:
+    async def _watch_server(self, *, is_last: bool) -> None:
+        """Records the exit of a server that is not the first process of its node."""
+        listener = self._listener
+        if self._learns_ports and not self.usual_ports:
+            self.usual_ports = await listener.list_ports()
+        listener.port = self.program.port or min(self.usual_ports, default=0)
+        if not listener.port or (ended := await listener.look(self.pid, is_last=is_last)) is None:
             return
-        server, running_ns, at_ns = replaced
+        server, running_ns, at_ns, has_manager, is_replaced = ended
         if server.pid == self.pid or any(each.at_ns > running_ns for each in self.exits):
             return  # this exit is recorded already
-        is_by_itself = server.is_wrapped and self._commanded_ns + COMMAND_EFFECT_NS < running_ns
-        how, cause = RESTARTED if is_by_itself else REPLACED, LEFT_CLUSTER if self.is_dismissed else ""
+        if has_manager or self._commanded_ns + COMMAND_EFFECT_NS >= running_ns:
+            how = REPLACED if is_replaced else MANAGED
+        else:
+            how = RESTARTED if is_replaced else VANISHED
+        cause = LEFT_CLUSTER if self.is_dismissed else ""
         self.exits.append(Exit(node=self.name, how=how, cause=cause, running_ns=running_ns, at_ns=at_ns))
 
     def _begin(self, began_ns: int) -> None:
@@ -392,9 +393,11 @@ class RunningNode:
     def _record(self, ended: Sequence[tuple[str, str]], cause: str) -> None:
         """Records exits. Each has the name of its program, and says how it exited."""
         cause = cause or (LEFT_CLUSTER if self.is_dismissed else "")
+        is_job = not (self.program.port or self.usual_ports)
         times = {"running_ns": self._running_ns, "at_ns": time.monotonic_ns()}
         self.exits += [
-            Exit(node=self.name, program=name, how=how, cause=cause, **times) for name, how in ended
+            Exit(node=self.name, program=name, how=how, cause=cause, is_job=is_job, **times)
+            for name, how in ended
         ]
 
     async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
@@ -431,6 +434,10 @@ class RunningNode:
                 found[path] = whole.split("\n") if newline else []
                 self._read[path] = read + len(f"{whole}{newline}".encode())
         return found
+
+    def meet(self, neighbours: Mapping[str, RunningNode]) -> None:
+        """Notes that the whole cluster has started."""
+        self.neighbours, self._learns_ports = neighbours, not self.program.port
 
     async def announce_run(self) -> None:
         """Tells a command that runs several programs that the run begins."""
@@ -523,7 +530,7 @@ class RunningNode:
         if name in ("KILL", "TERM"):
             async with self._watching:
                 with contextlib.suppress(NodeProblem):
-                    await self._notice_exits()  # the signal must not hide an earlier crash
+                    await self._notice_exits(is_last=True)  # the signal must not hide an earlier crash
                 self._cause = describe_signal(name)
         await self._send(name)
 
@@ -618,12 +625,34 @@ class RunningNode:
         return (fields[0], fields[19]) if len(fields) > 19 else ("", "")
 
     async def unready(self) -> str:
-        """Returns why the program does not serve clients, or "" if it does. Without a port, it only has to run."""
+        """Returns why the program does not serve clients, or "" if it does.
+
+        Without a port for clients, it has to run, and to listen on some port if it did before.
+        """
         if not self.program.port:
-            return "" if await self.state() == "running" else "its process does not run"
+            if await self.state() != "running":
+                return "its process does not run"
+            with contextlib.suppress(NodeProblem):
+                is_open = not self.usual_ports or await self._listener.list_ports()
+                return "" if is_open else await self.explain_closed_ports()
+            return SILENT
         problem = await self.program.ready(*self.endpoint)
         # A tunnel accepts connections even if the program is dead, and some clients send nothing when they connect.
         return problem or ("its process does not run" if self.tunnel_port and await self._is_gone() else "")
+
+    async def explain_closed_ports(self) -> str:
+        """Says which of the `usual_ports` are closed now, or returns "". Raises NodeProblem.
+
+        The kernel may have chosen another port this time. A port may also move to another node, as a leader's does.
+        """
+        now = await self._listener.list_ports() if self.usual_ports else self.usual_ports
+        closed = self.usual_ports - now
+        if any(port in EPHEMERAL for port in now - self.usual_ports):
+            closed = {port for port in closed if port not in EPHEMERAL}
+        for other in self.neighbours.values():
+            if closed and other._learns_ports and other.has_network:
+                closed -= await other._listener.list_ports() - other.usual_ports
+        return f"it listened on port {min(closed)} before, and does not now" if closed else ""
 
     async def _is_gone(self) -> bool:
         with contextlib.suppress(NodeProblem):  # the machine may still come back

@@ -71,6 +71,10 @@ class Provider:
     async def check(self, nodes: Mapping[str, RunningNode]) -> None:
         """Called when all nodes serve clients. Raises NodeProblem if faults would not have the intended effect."""
 
+    async def watch_others(self) -> dict[str, RunningNode]:
+        """Returns the services that run beside the nodes, such as jobs. Called after `check`. They are in `other_logs`."""
+        return {}
+
     async def copy_log(self, node: str) -> None:
         """Copies the node's log so far to this machine, if necessary. May be called after each round. Never raises."""
 

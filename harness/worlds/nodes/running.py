@@ -112,6 +112,8 @@ class NodesWorld:
         """The size of each node's log at that time."""
         self._clients = clients
         self._nodes: dict[str, RunningNode] = {}
+        self._others: dict[str, RunningNode] = {}
+        """The services that get neither clients nor faults."""
         self._made = {name: asyncio.Event() for name in self._all}
         self._ready = {name: asyncio.Event() for name in self._all}
         self._processes = Processes(self._nodes, self.now_ns)
@@ -142,6 +144,10 @@ class NodesWorld:
     def node(self, name: str) -> RunningNode:
         """Returns the node with this name, which must have been started."""
         return self._nodes[name]
+
+    @property
+    def _watched(self) -> dict[str, RunningNode]:
+        return self._nodes | self._others
 
     @property
     def services(self) -> Sequence[Service]:
@@ -207,6 +213,7 @@ class NodesWorld:
                 "busy, use fewer nodes, or try again later."
             ) from None
         await self.provider.check(self._nodes)
+        self._others = await self.provider.watch_others()
         for node in self._nodes.values():
             node.on_restart = self._put_back
         if self._begin is not None:
@@ -215,6 +222,8 @@ class NodesWorld:
             await self._clients.warm_up()
             if "client" in self._families:
                 await self._clients.launcher.prepare_signals()
+        for node in self._watched.values():
+            node.meet(self._watched)
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
@@ -259,7 +268,7 @@ class NodesWorld:
         """Records exits. Injects the active faults again on nodes that an engine or a service manager has restarted."""
         async with self._noticing:
             if time.monotonic() >= self._noticed + fresh_s:
-                await from_each(self._nodes.values(), _notice_exits)
+                await from_each(self._watched.values(), _notice_exits)
                 self._noticed = time.monotonic()
             if not self._injections:  # otherwise, the active faults are just changing
                 await self._put_back_where_lacking()
@@ -302,7 +311,7 @@ class NodesWorld:
         await asyncio.gather(
             *(self.provider.collect(name) for name in (*self._all, *self.provider.other_logs))
         )
-        for node in self._nodes.values():
+        for node in self._watched.values():
             node.remote.close()
         if self._clients is not None:
             self._clients.launcher.disconnect()
@@ -339,7 +348,7 @@ class NodesWorld:
         logs = {
             name: path.read_text(errors="replace") if path.exists() else "" for name, path in paths.items()
         }
-        for name, node in self._nodes.items():
+        for name, node in self._watched.items():
             for path, output in node.log_files.outputs(0).items():
                 logs[name + re.sub(r"[^\w.]+", "-", path.removesuffix(".log"), flags=re.ASCII)[-150:]] = (
                     output.text + "\n"
@@ -348,11 +357,11 @@ class NodesWorld:
 
     async def copy_logs(self) -> None:
         unread = dict(self.provider.unread)
-        await asyncio.gather(*map(self.provider.copy_log, self._all))
+        await asyncio.gather(*map(self.provider.copy_log, self._watched))
         self.provider.unread = unread  # only the last copy must be complete
 
     def output(self, node: str) -> Output:
-        path, running, zero_ns = self.provider.log(node), self._nodes[node], self._started_ns or 0
+        path, running, zero_ns = self.provider.log(node), self._watched[node], self._started_ns or 0
         log = path.read_bytes() if path.exists() else b""
         if (stamps := self.provider.line_times.get(node)) is not None:
             if self._ended_ns is not None and (judged := bisect_left(stamps, self._ended_ns)) < len(stamps):
@@ -429,14 +438,19 @@ class NodesWorld:
 
     async def processes(self, *, recovered: bool) -> alarms.Processes:
         settled = time.monotonic() + SETTLE_S * recovered
-        down = await from_each(self._nodes.values() if recovered else (), _down)
+        watched = self._watched
+        down = await from_each(watched.values() if recovered else (), _down)
         await asyncio.sleep(max(0, settled - time.monotonic()))
         async with self._noticing:
-            unseen = await from_each(self._nodes.values(), partial(_notice_exits, is_last=True))
-        down = {name: problem for name in self._all if (problem := down.get(name) or unseen[name])}
+            unseen = await from_each(watched.values(), partial(_notice_exits, is_last=True))
+        up = {name: _describe_return(watched[name]) for name, problem in down.items() if not problem}
+        for name, other in self._others.items():
+            if down.get(name) == EXITED and [each.how for each in other.exits[-1:]] == ["exit status 0"]:
+                down[name], up[name] = "", "it had done its job"
         return alarms.Processes(
-            tuple(self._convert_exit_times(each) for node in self._nodes.values() for each in node.exits),
-            down,
+            tuple(self._convert_exit_times(each) for node in watched.values() for each in node.exits),
+            {name: problem for name in watched if (problem := down.get(name) or unseen[name])},
+            up if recovered else msgspec.UNSET,
         )
 
     def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
@@ -594,11 +608,26 @@ async def _down(node: RunningNode) -> str:
     """Waits a little for a node. Returns why it does not serve clients, or ""."""
     with contextlib.suppress(NodeProblem):
         if await node.answers(LAST_ANSWER_S):
-            is_exempt = node.is_cut_off or node.has_left or not node.program.port
-            return "" if is_exempt else await await_life(node, LAST_ANSWER_S)
+            if not node.program.port:
+                return await _await_ports(node)
+            return "" if node.is_cut_off or node.has_left else await await_life(node, LAST_ANSWER_S)
         if await node.state() == "dead":
             return EXITED
     return node.obstacle or "no answer"
+
+
+async def _await_ports(node: RunningNode) -> str:
+    end = time.monotonic() + LAST_ANSWER_S
+    while (problem := await node.explain_closed_ports()) and time.monotonic() < end:
+        await asyncio.sleep(SETTLE_S)
+    return problem
+
+
+def _describe_return(node: RunningNode) -> str:
+    """Says what `_down` has seen of a node that is back."""
+    if node.program.port:
+        return "it was ready for clients"
+    return "it listened on its ports" if node.usual_ports else "it ran, and it had never opened a port"
 
 
 def _times_by_size(log: bytes, sizes: Sequence[tuple[int, int]]) -> Iterator[Written]:

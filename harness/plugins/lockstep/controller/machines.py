@@ -88,6 +88,9 @@ class Machines(Provider):
         for name in self.other_logs:
             await self._meets(name, "service_completed_successfully")
 
+    async def watch_others(self) -> dict[str, RunningNode]:
+        return {name: self._made[name] for name in self.other_logs}
+
     async def _await_service(self, waiting: str, name: str, condition: str, limit_s: float) -> None:
         began = time.monotonic()
         while not await self._meets(name, condition):

@@ -80,8 +80,14 @@ class _Shell(Remote):
 
 class _Listener(Listener):
     async def _find(self) -> Server | None:
-        found = ask("find_server", self._remote.called, self._port)
-        return found and Server(0, found[0], frozenset([str(found[0])]), found[1])
+        found = ask("find_server", self._remote.called, self.port)
+        return found and Server(0, found[0], frozenset([str(found[1])]), found[2])
+
+    async def list_ports(self) -> frozenset[int]:
+        return frozenset(ask("list_ports", self._remote.called))
+
+    async def _list_elders(self, first: int, server: Server) -> list[set[str]]:
+        return [{*names} for names in ask("list_elders", self._remote.called, server.pid)]
 
     async def _stat(self, pid: int) -> list[str]:
         return ["0"] * 20 if ask("has_process", self._remote.called, pid) else []
@@ -115,7 +121,6 @@ class SimulatedNode(RunningNode):
         """The supervisor's number for the last launch."""
         self._version = ""
         self._restarter: asyncio.Task[None] | None = None
-        self._is_starting = True
 
     def make_command(self, words: Sequence[str], environment: dict[str, str]) -> Command:
         usual = self.blueprint.command
@@ -191,7 +196,7 @@ class SimulatedNode(RunningNode):
         """Before the run, a program that will be restarted may exit, for example until its peers are ready."""
         end = time.monotonic() + limit_s
         while not await super().answers(end - time.monotonic()):
-            if not (self._is_starting and self.will_restart and time.monotonic() < end):
+            if not (not self.neighbours and self.will_restart and time.monotonic() < end):
                 return False
             await asyncio.sleep(RESTART_S)
         return True
@@ -244,7 +249,6 @@ class SimulatedNode(RunningNode):
             await self._send("CONT")
 
     async def announce_run(self) -> None:
-        self._is_starting = False
         ask("write_file", self.name, BEGUN, b"", False)
 
     # Commands

@@ -256,14 +256,35 @@ class Control:
     def has_process(self, name: str, local_id: int) -> bool:
         return local_id in self._nodes[name].threads
 
-    def find_server(self, name: str, port: int) -> tuple[int, bool] | None:
-        """Returns the process that listens on a port, and whether a shell or a similar wrapper has started it."""
+    def list_ports(self, name: str) -> list[int]:
+        return sorted({port for port, _ in self._list_listeners(self._nodes[name])})
+
+    def _list_listeners(self, node: Node) -> list[tuple[int, str]]:
+        """Returns the port of each socket that listens for other nodes, and its name in /proc."""
+        return [
+            (each.local.port, f"socket:[{each.inode}]")
+            for each in self._kernel.sockets.ports.list_all(node)
+            if each.state == "listening" and not each.local.is_loopback
+        ]
+
+    def find_server(self, name: str, port: int) -> tuple[int, int, bool] | None:
+        """Returns the oldest process that listens on a port, the one that has opened the port, and whether a shell or a
+        similar wrapper has started the former."""
         node = self._nodes[name]
-        if (server := self._kernel.sockets.servers.get((node, port))) is None or not server.threads:
+        if (server := (opener := self._kernel.sockets.servers.get((node, port)))) and not server.threads:
+            sockets = {each for own, each in self._list_listeners(node) if own == port}
+            server = next((each for each in node.processes if sockets & _list_open_files(each)), None)
+        if server is None or opener is None:
             return None
         parent_id = int(linux.Status(server.pid)["PPid"])
-        parents = [linux.Status(each.pid)["Name"] for each in node.processes if each.pid == parent_id]
-        return server.local_id, not WRAPPERS.isdisjoint(parents)
+        is_wrapped = any(
+            WRAPPERS.intersection(_name(each)) for each in node.processes if each.pid == parent_id
+        )
+        return server.local_id, opener.local_id, is_wrapped
+
+    def list_elders(self, name: str, local_id: int) -> list[tuple[str, str]]:
+        """Returns the names of the program's processes that have started before this one."""
+        return [_name(each) for each in list_program(self._nodes[name]) if each.local_id < local_id]
 
     def signal(self, name: str, number: int, signal_name: str) -> None:
         """Sends a signal to a node's program. Only its first process and that one's group get SIGTERM."""
@@ -330,6 +351,17 @@ class Control:
         if node not in watched:
             return {"seen": {}}
         return (watched.pop(node) if request["do"] == "leave" else watched[node]).answer(request)
+
+
+def _name(process: Process) -> tuple[str, str]:
+    """Returns the names of a process and of its program, which differ for a script."""
+    return linux.Status(process.pid)["Name"], os.path.basename(os.path.realpath(f"/proc/{process.pid}/exe"))
+
+
+def _list_open_files(process: Process) -> set[str]:
+    with suppress(PermissionError):
+        return {os.readlink(each) for each in Path(f"/proc/{process.pid}/fd").iterdir()}
+    return set()
 
 
 def _describe_state(processes: Sequence[Process]) -> str:

@@ -108,6 +108,8 @@ class FakeNode:
 
     async def kill_children(self) -> None: ...
 
+    def meet(self, _neighbours: object) -> None: ...
+
     async def announce_run(self) -> None: ...
 
     async def notice_exits(self, *, is_last: bool = False) -> None:
@@ -117,6 +119,9 @@ class FakeNode:
 
 
 class FakeNodes(Nowhere):
+    async def watch_others(self) -> dict[str, FakeNode]:
+        return {}
+
     async def prepare(self) -> dict[str, str]:
         return {}
 
