@@ -12,6 +12,7 @@ from enum import StrEnum
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.health.departures import Doubt
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
@@ -102,12 +103,18 @@ def waiver_of(obligation: str, waived: Mapping[str, str]) -> str | None:
 
 
 def decide(
-    names: Iterable[str], verdicts: Sequence[Verdict], waived: Mapping[str, str] = {}, *, failure: str = ""
+    names: Iterable[str],
+    verdicts: Sequence[Verdict],
+    waived: Mapping[str, str] = {},
+    *,
+    failure: str = "",
+    doubts: Sequence[Doubt] = (),
 ) -> Decision:
     """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, and otherwise unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` is an error of sunder that may have caused
     anomalies, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
+    `doubts` say where sunder has departed from the user's description.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
@@ -117,6 +124,7 @@ def decide(
         found = [
             each if _is_own_alarm(each, by_checker) else _reopen_obligation(each, failure) for each in found
         ]
+    found = [_apply_doubts(each, by_checker, doubts) for each in found]
     if unhealed := next((o for o in found if o.name.startswith("heal:") and o.status is Status.OPEN), None):
         cause = f"{unhealed.name} is open"
         found = [
@@ -173,6 +181,21 @@ def _is_own_alarm(obligation: Obligation, verdicts: Mapping[str, Verdict]) -> bo
     """Whether the database has reported a bug with a stack trace. No error of sunder explains that."""
     anomalies = verdicts[obligation.checker].anomalies if obligation.checker in verdicts else ()
     return any(each.obligation == obligation.name and each.trace for each in anomalies)
+
+
+def _apply_doubts(
+    obligation: Obligation, verdicts: Mapping[str, Verdict], doubts: Sequence[Doubt]
+) -> Obligation:
+    """Opens a broken obligation again if sunder may have caused all its anomalies."""
+    if obligation.status is not Status.BROKEN:
+        return obligation
+    checker = find_checker(obligation.checker)
+    causes = [
+        next((doubt.departure.text for doubt in doubts if doubt.explains(checker, each)), "")
+        for each in verdicts[obligation.checker].anomalies
+        if _breaks(each, obligation.name)
+    ]
+    return _reopen_obligation(obligation, causes[0]) if causes and all(causes) else obligation
 
 
 def _reopen_obligation(obligation: Obligation, cause: str) -> Obligation:

@@ -46,6 +46,17 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the program has no port for clients, and was never seen to listen on another one."""
 
 
+DEPARTURE = "departure"
+
+
+class Departure(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of this observation: sunder has stopped or started a node in a way that the user did not describe."""
+
+    node: str
+    text: str
+    has_killed: bool = False
+
+
 class Processes(msgspec.Struct, frozen=True):
     """The value of the observation `processes`."""
 

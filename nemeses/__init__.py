@@ -13,6 +13,7 @@ from sunder.nemeses.network import network as NETWORK
 from sunder.nemeses.partition import partition as PARTITION
 from sunder.nemeses.point import point as POINT
 from sunder.nemeses.process import kill as KILL
+from sunder.nemeses.process import new_address as NEW_ADDRESS
 from sunder.nemeses.process import pause as PAUSE
 from sunder.nemeses.process import power as POWER
 from sunder.nemeses.process import stop as STOP
@@ -26,6 +27,7 @@ __all__ = [
     "KILL",
     "MEMBERSHIP",
     "NETWORK",
+    "NEW_ADDRESS",
     "PARTITION",
     "PAUSE",
     "POINT",

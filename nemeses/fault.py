@@ -25,7 +25,7 @@ from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
 from sunder.nemeses.point import HoldAtPoint, KillAtPoint, PowerLossAtPoint
-from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop, Throttle
+from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, Restart, Resume, Stop, Throttle
 
 
 class Quiesce(Base, frozen=True, tag="quiesce"):
@@ -53,6 +53,7 @@ Disruption = (
     Partition
     | Kill
     | Stop
+    | NewAddress
     | PowerLoss
     | Pause
     | Throttle
@@ -189,7 +190,7 @@ def undo(fault: Disruption) -> Heal:
     return make_heal(fault.heal, getattr(fault, "nodes", ()))
 
 
-SUPPORT_FAMILIES = ("partition", "network", "kill", "stop", "pause", "throttle", "clock")
+SUPPORT_FAMILIES = ("partition", "network", "kill", "stop", "new-address", "pause", "throttle", "clock")
 """The families that can also hit supporting nodes. The others need to know a node's port, files or program."""
 
 

@@ -12,6 +12,8 @@ class Restart(OfNodes, frozen=True, omit_defaults=True, tag="restart"):
     upgraded: bool = False
     version: str = ""
     """The version to start if `upgraded` is true. The built-in store gets it from its option `upgrade_to` instead."""
+    new_address: bool = False
+    """Whether the nodes return with new IP addresses, to which their names resolve."""
 
 
 class Resume(OfNodes, frozen=True, tag="resume"):
@@ -30,6 +32,12 @@ class Stop(OfNodes, frozen=True, tag="stop"):
     """Sends SIGTERM, which asks the process to exit. Operators do the same before an upgrade."""
 
     family, heal, effect = "stop", Restart, "stopped"
+
+
+class NewAddress(OfNodes, frozen=True, tag="new-address"):
+    """Kills the process, and gives its node a new IP address, as a replaced pod gets one. The name and the data stay."""
+
+    family, heal, effect = "new-address", Restart, "killed, new address"
 
 
 class PowerLoss(OfNodes, frozen=True, tag="power-loss"):
@@ -95,6 +103,12 @@ def power(nodes: tuple[str, ...], draw: Draw, number: int) -> PowerLoss:
     In half of the cases, cuts the power of all nodes, so that only synced data is certain to survive.
     """
     return PowerLoss(nodes if draw("power-all", number) % 2 else some(nodes, draw, "power", number))
+
+
+@family("processes", color="kill")
+def new_address(nodes: tuple[str, ...], draw: Draw, number: int) -> NewAddress:
+    """Kills one, some or all nodes, and restarts them later with new IP addresses. Their names stay."""
+    return NewAddress(some(nodes, draw, "new-address", number, all_too=True))
 
 
 @family("processes", color="pause")

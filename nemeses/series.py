@@ -25,6 +25,7 @@ def rolling_restart(
     upgraded: bool = False,
     version: str = "",
     kills: bool = False,
+    new_address: bool = False,
 ) -> list[TimedFault]:
     """Stops one node after another. Each node starts again after `down_ns`. The next node stops `up_ns` later.
 
@@ -35,7 +36,7 @@ def rolling_restart(
     """
     pairs: list[tuple[Action, Action]] = []
     for node in nodes:
-        pairs.append((Stop((node,)), Restart((node,), upgraded, version)))
+        pairs.append((Stop((node,)), Restart((node,), upgraded, version, new_address)))
         pairs += [(Kill((node,)), Restart((node,)))] if kills else []
     return _in_turn(pairs, down_ns, up_ns)
 

@@ -18,6 +18,7 @@ from containers import contained, node_image, program
 from ssh_hosts import Hosts, lent_hosts, over_ssh
 
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.nemeses.fault import FAMILIES, FAMILY, Kill, Restart, Wipe, healers
 from sunder.workloads import CART
@@ -120,12 +121,14 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     from sunder.harness.plugins.lockstep.controller.machines import Machines, SimulatedNodes
     from sunder.harness.plugins.lockstep.roots import plan_on_machine
 
-    families = tuple(each for each in FAMILIES if each not in ("membership", "client", "point"))
+    families = tuple(
+        each for each in FAMILIES if each not in ("membership", "client", "point", "new-address")
+    )
     faults = [FAMILY[each] for each in families]
     test = sunder.Test(
         database=Dynamo(), world=sunder.Lockstep(nodes=len(NODES)), workload=CART, faults=faults
     )
-    machines = Machines(test, folder, dict.fromkeys(NODES, plan_on_machine((), "", ())))
+    machines = Machines(test, folder, dict.fromkeys(NODES, plan_on_machine((), "", ())), Project())
     return RealNodes(lambda: SimulatedNodes(NODES, program, machines, 1, families=families), families)
 
 

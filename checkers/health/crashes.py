@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
-from sunder.checkers.health import expected, logs
+from sunder.checkers.health import departures, expected, logs
 from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import HEAL_OF, family_of
 from sunder.checkers.scope import Scope
@@ -109,7 +109,7 @@ class Crashes(Checker):
         found: list[Anomaly] = []
         proofs: list[Proof] = []
         excepted: list[str] = []
-        unjudged: list[str] = []
+        unjudged = [*dict.fromkeys(each.departure.text for each in departures.list_doubts(history))]
         for node in history.header.watched:
             own = [each for each in exits if each.exit.node == node]
             judged = _Node(

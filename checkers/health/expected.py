@@ -16,7 +16,7 @@ from sunder.history.cluster_state import STARTING, read_state
 from sunder.history.history import NEVER, History, Operation
 
 HEALED_AS = {
-    **dict.fromkeys(("stop", "power", "wipe", "rollback", "point"), "kill"),
+    **dict.fromkeys(("stop", "new-address", "power", "wipe", "rollback", "point"), "kill"),
     **dict.fromkeys(("rot", "fsync", "slow-disk"), "disk-full"),
     "throttle": "pause",
 }
@@ -52,6 +52,7 @@ def windows(history: History, node: str) -> list[Window]:
             has_killed = evidence(fault).get("verified") is True or description(fault).get("starting")
             is_crash = fault.f in CRASH_AT_POINT and has_killed
             families = (family_of(fault), CRASH_AT_POINT[fault.f] if is_crash else None)
+            families += ("kill",) * (fault.f == "new-address")
             if expected.fault not in families or not (node in hit or expected.any_node):
                 continue
             until_ns = end_ns(history, fault, [node] if node in hit else hit)

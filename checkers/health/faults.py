@@ -55,7 +55,7 @@ CRASH_AT_POINT = {"kill-at-point": "kill", "power-loss-at-point": "power"}
 HEAL_OF = {
     "partition": "heal-partition",
     "impair": "restore-links",
-    **dict.fromkeys(("kill", "stop", "power-loss", "wipe", "rollback"), "restart"),
+    **dict.fromkeys(("kill", "stop", "new-address", "power-loss", "wipe", "rollback"), "restart"),
     **dict.fromkeys(CRASH_AT_POINT, "restart"),
     **dict.fromkeys(("pause", "throttle"), "resume"),
     **dict.fromkeys(("skew", "drift", "strobe"), "reset-clocks"),
@@ -201,7 +201,11 @@ def _flaws(history: History, family: str) -> Iterator[str]:
     """Says why no fault of a family proves anything, even if some of them seem to have had an effect."""
     for position, op in enumerate(history.nemesis):
         about, seen = description(op), seen_after(op)
-        if about.get("upgraded") and family in ("kill", "stop") and UNCONFIRMED in seen:
+        if (
+            op.f == "restart"
+            and (family in ("kill", "stop") or about.get("new_address"))
+            and UNCONFIRMED in seen
+        ):
             yield str(seen[UNCONFIRMED])
         if family_of(op) != family or evidence(op).get("verified") is not True:
             continue

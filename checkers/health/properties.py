@@ -283,6 +283,7 @@ LOSES_DATA = frozenset(
         "rot",
         "damage",
         "fail-fsync",
+        "new-address",
         "power-loss",
         "power-loss-at-point",
         "leave",

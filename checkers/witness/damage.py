@@ -25,7 +25,19 @@ from sunder.history.op import NEMESIS, PROBE
 Judge = Callable[[History], Verdict]
 
 DESTROYING = frozenset(
-    ["kill", "stop", "power", "wipe", "rollback", "rot", "fsync", "disk-full", "membership", "point"]
+    [
+        "kill",
+        "stop",
+        "new-address",
+        "power",
+        "wipe",
+        "rollback",
+        "rot",
+        "fsync",
+        "disk-full",
+        "membership",
+        "point",
+    ]
 )
 """The fault families after which a node may lack data that it had before."""
 

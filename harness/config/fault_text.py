@@ -28,6 +28,7 @@ class RollingRestart(msgspec.Struct, frozen=True, tag="rolling-restart"):
     nodes: tuple[str, ...] = ("all",)
     down_ns: int = 1_000_000_000
     up_ns: int = 1_000_000_000
+    new_address: bool = False
 
 
 class RollingUpgrade(RollingRestart, frozen=True, tag="rolling-upgrade"):

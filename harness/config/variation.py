@@ -68,7 +68,9 @@ def list_families(settings: Settings) -> tuple[str, ...]:
 @lru_cache(maxsize=256)  # asking the machine takes a moment
 def _list_families(settings: Settings) -> tuple[str, ...]:
     named = tuple(name for name in settings.nemesis if name != ALL)
-    possible = [name for name in FAMILY if _is_possible(replace(settings, nemesis=(*named, name)))]
+    # Many databases need fixed addresses by design, so the user must ask for new ones.
+    known = [name for name in FAMILY if name != "new-address" or name in named]
+    possible = [name for name in known if _is_possible(replace(settings, nemesis=(*named, name)))]
     world = find_world(settings.world)
     test = make_test(replace(settings, nemesis=tuple(possible)))
     if world.deterministic and not world.simulated:  # its nodes exist only while a run is recorded

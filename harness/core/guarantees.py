@@ -111,12 +111,18 @@ def _list_needed_operations(workload: Workload) -> list[str]:
 def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
     """Returns what every system guarantees about its processes and logs in a run with these faults."""
     own = [name for name in families if name in FAMILY and name not in FAMILIES]
-    alike = {*families, *(CRASH_AT_POINT.values() if "point" in families else ())}
     parameters = CrashGuarantee(
-        expected=tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike),
+        expected=list_expected_exits(database, families),
         stopping_faults=tuple(name for name in own if FAMILY[name].affects == "processes"),
     )
     return {"logs": True, "crashes": msgspec.to_builtins(parameters) or True}
+
+
+def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[ExpectedExit, ...]:
+    """Returns the exits that a database expects under these faults, or under others that end a process in the same way."""
+    alike = {*families, *(CRASH_AT_POINT.values() if "point" in families else ())}
+    alike.update(["kill"] * ("new-address" in families))
+    return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
 
 
 def problem_of_exits(database: Database) -> str:

@@ -21,7 +21,7 @@ def list_lanes(fault: Action) -> tuple[Lane, ...]:
     (('links',), True)
     """
     match fault:
-        case faults.Kill() | faults.Stop() | faults.Restart(upgraded=False):
+        case faults.Kill() | faults.Stop() | faults.NewAddress() | faults.Restart(upgraded=False):
             # A container's network ends and begins with its process, and a new process gets all active faults again.
             return "processes", "links", "clocks"
         case faults.Pause() | faults.Throttle() | faults.Resume():

@@ -132,6 +132,9 @@ class Timing(Part):
     """The maximum time until a write through one node is seen through all nodes that serve reads, before the first fault."""
     restart_seconds: float = 60.0
     """The maximum time until a restarted node serves clients again."""
+    stop_seconds: float | None = None
+    """The time from SIGTERM until SIGKILL, like `stop_grace_period` in a compose file. If neither is set, sunder kills
+    after 16 s, and does not hold the damage against the database."""
     last_read_seconds: float = 30.0
     """The maximum time from the recovery until all keys are readable."""
     nemesis_interval_seconds: float = 5.0

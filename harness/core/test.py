@@ -22,6 +22,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.point import PowerLossAtPoint
+from sunder.nemeses.process import Restart
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
 
@@ -162,10 +163,11 @@ class Test:
     def needed_families(self) -> tuple[str, ...]:
         """The families that the world and the database must support. A power loss at a point also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ())]
-        if self.script and "point" in self.families:
+        if self.script:
             written += self.script.plan(self.all_nodes, Draws(self.seed))
         cuts_power = any(isinstance(each.fault, PowerLossAtPoint) for each in written)
-        return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power]))
+        moves = any(isinstance(each.fault, Restart) and each.fault.new_address for each in written)
+        return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power, *["new-address"] * moves]))
 
     @property
     def checker_names(self) -> tuple[str, ...]:

@@ -100,6 +100,8 @@ def _of_faults(test: Test) -> Iterator[str]:
     refused = declaration.list_refused_faults(database)
     if excluded := [f"{family} ({refused[family]})" for family in test.needed_families if family in refused]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
+    if "new-address" in test.needed_families and (problem := world.address_problem(database)):
+        yield problem
     if BACKUP in families and not declaration.defines(Backups.of(database), "restore"):
         yield f"{database.name} does not say how to restore a backup: add a `sunder.Backups` to its class, or leave out backup"
     if MAINTENANCE in families and not list_targets(test):

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 SIMULATED_TIME = "all times are simulated, and computing takes none"
 
+FIXED_ADDRESSES = "only nodes that sunder starts in containers or in lockstep can get new addresses"
+
 Tell = Callable[[bool, str], None]
 """Receives whether a step of `sunder try` has passed, and what it found."""
 
@@ -134,6 +136,10 @@ class World:
     def upgrade_problem(self, database: Database, version: str) -> str:
         """Returns the reason why nodes cannot restart with this version of the database. Returns "" if they can."""
         return f"the world {self.name} runs only one version of {database.name}: use real nodes for upgrades"
+
+    def address_problem(self, database: Database) -> str:
+        """Returns the reason why nodes cannot return with new addresses. Returns "" if they can."""
+        return f"{FIXED_ADDRESSES}: leave out new-address, or choose such a world"
 
     def diagnose(self) -> Diagnosis:
         """Finds out which faults work on this machine, for `sunder doctor`. Raises UsageError if it cannot."""
@@ -460,6 +466,8 @@ class Summary(NamedTuple):
     run_id: str = ""
     """The id with which `sunder reap` removes the nodes, if they still run."""
 
+
+UNMOVABLE = Support("new-address", remedy=FIXED_ADDRESSES)
 
 BY_THE_DATABASE = Support("membership", "administrative requests to the database")
 """A world only provides the nodes for membership changes."""

@@ -31,7 +31,18 @@ class Service(sunder.Database):
     port = 8888
     tolerance = sunder.Tolerance(
         excluded_faults=dict.fromkeys(
-            ("kill", "stop", "pause", "throttle", "clock", "power", "disk-full", "slow-disk", "point"),
+            (
+                "kill",
+                "stop",
+                "new-address",
+                "pause",
+                "throttle",
+                "clock",
+                "power",
+                "disk-full",
+                "slow-disk",
+                "point",
+            ),
             OWN_NODES,
         ),
     )

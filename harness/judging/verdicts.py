@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers import registry, running
+from sunder.checkers.health.departures import list_doubts
 from sunder.checkers.obligations import HARNESS, Decision, checker_of, decide, obligations
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import Checker, Valid, Verdict
@@ -74,7 +75,9 @@ def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | N
     failures = [*filter(None, [failure]), *_failures_in(history)]
     errors = [harness_error(each.text) for each in failures[:1]]
     cause = "sunder failed" if any(each.spoils for each in failures) else ""
-    return decide(header.obligations, [*errors, *verdicts], header.waived, failure=cause)
+    return decide(
+        header.obligations, [*errors, *verdicts], header.waived, failure=cause, doubts=[*list_doubts(history)]
+    )
 
 
 def with_header(history: History, header: Header) -> History:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import ClassVar, Literal, Protocol
 
 import msgspec
@@ -29,6 +29,20 @@ class Controlled(Protocol):
     name: str
     mechanisms: ClassVar[Mapping[Signal, str]]
     """Maps each signal to a description of how it is sent. The evidence of a fault contains this description."""
+
+    @property
+    def stop_seconds(self) -> float | None:
+        """The time from SIGTERM until SIGKILL. None if the user has named none."""
+        ...
+
+    @property
+    def needs(self) -> Collection[str]:
+        """The nodes that start before this one, and stop after it."""
+        ...
+
+    async def cancel_start(self) -> None:
+        """Keeps a dead process from starting before the next `launch`."""
+        ...
 
     async def state(self) -> State: ...
 
@@ -136,7 +150,10 @@ def mechanisms(signals: Mapping[Signal, str]) -> dict[str, str]:
 
 
 STOP_S = 16.0
-"""The maximum time until a process exits after SIGTERM."""
+"""The maximum time until a process exits after SIGTERM, unless the user has named another."""
+
+KILLED_LATE = "killed after its grace period"
+"""The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
 
 SIGNAL_S = 5.0
 """The maximum time until a signal other than SIGTERM takes effect."""
@@ -157,23 +174,54 @@ async def kill(nodes: Sequence[Controlled], now_ns: Callable[[], int]) -> Eviden
 
 
 async def stop(nodes: Sequence[Controlled], now_ns: Callable[[], int]) -> Evidence:
-    """Stops processes with SIGTERM. After STOP_S, kills the processes that still run, as service managers do.
+    """Stops processes with SIGTERM, each before those that it needs. Kills those that outlast their grace period.
 
     The fault is verified in the same way as `kill`.
     """
-    stopped = await _end(nodes, now_ns, "TERM", STOP_S)
-    if all(state == "dead" for state in (await states(nodes)).values()):
+    needed = {name for node in nodes for name in node.needs}
+    if later := [node for node in nodes if node.name in needed]:
+        first = await stop([node for node in nodes if node.name not in needed], now_ns)
+        return _combine([first, await stop(later, now_ns)])
+    limits = dict.fromkeys(map(find_grace_s, nodes))
+    if len(limits) > 1:
+        groups = ([node for node in nodes if find_grace_s(node) == each] for each in limits)
+        return _combine(await concurrently(stop(each, now_ns) for each in groups))
+    limit_s = next(iter(limits), STOP_S)
+    stopped = await _end(nodes, now_ns, "TERM", limit_s)
+    if not (late := [name for name, state in (await states(nodes)).items() if state != "dead"]):
         return stopped
     killed = await _end(nodes, now_ns, "KILL", SIGNAL_S)
-    mechanism = f"{stopped.mechanism}, and {STOP_S:g} s later {killed.mechanism}"
     return msgspec.structs.replace(
-        killed, mechanism=mechanism, injected_ns=stopped.injected_ns, before=stopped.before
+        killed,
+        mechanism=f"{stopped.mechanism}, and {limit_s:g} s later {killed.mechanism}",
+        injected_ns=stopped.injected_ns,
+        before=stopped.before,
+        after=killed.after | {name: f"{killed.after[name]}, {KILLED_LATE}" for name in late},
+    )
+
+
+def find_grace_s(node: Controlled) -> float:
+    return STOP_S if node.stop_seconds is None else node.stop_seconds
+
+
+def _combine(parts: Sequence[Evidence]) -> Evidence:
+    """Returns the evidence of a stop from that of its groups of nodes."""
+    alive = [each for each in parts if {*each.before.values()} != {"dead"}]
+    return Evidence(
+        bool(alive) and all(each.verified for each in alive),
+        "; ".join(dict.fromkeys(each.mechanism for each in parts)),
+        min(each.injected_ns for each in parts),
+        max(each.verified_ns for each in parts),
+        {name: seen for each in parts for name, seen in each.before.items()},
+        {name: seen for each in parts for name, seen in each.after.items()},
     )
 
 
 async def _end(
     nodes: Sequence[Controlled], now_ns: Callable[[], int], signal: Signal, limit_s: float
 ) -> Evidence:
+    for node in nodes:
+        await node.cancel_start()
     evidence = await _signal(nodes, signal, now_ns, lambda state: state == "dead", limit_s)
     closed = await from_each(nodes, lambda node: node.refuses())
     return msgspec.structs.replace(

@@ -1,5 +1,6 @@
 """The compose file holds during faults, and the end of every process counts."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -8,7 +9,10 @@ import yaml
 from case_folders import Case, copy_case, select_obligations
 from containers import needs_compose
 
+from sunder.checkers.observations import list_exits
 from sunder.harness.common import exits
+from sunder.history.history import Operation
+from sunder.history.journal import read_journal
 
 pytestmark = needs_compose
 
@@ -33,6 +37,132 @@ def change(case: Case, service: str, **settings: Any) -> None:
     merged = {**services.get(service, {"image": "${BASE}"}), **settings}
     services[service] = {key: value for key, value in merged.items() if value is not None}
     file.write_text(yaml.safe_dump({"services": services}))
+
+
+def read_faults(case: Case) -> Sequence[Operation]:
+    return read_journal(case.folder / "runs/latest/history.jsonl.gz").nemesis
+
+
+def edit(case: Case, old: str, new: str) -> None:
+    file = case.folder / "server.py"
+    file.write_text(file.read_text().replace(old, new))
+
+
+# Stops
+
+STOP = "{at: 1s, fault: stop, nodes: all, for: 1s}"
+
+
+@in_both_worlds
+def test_a_stop_has_the_signal_and_the_grace_period_of_the_file(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "slow-orderly-stop")
+    edit(case, "SIGTERM", "SIGINT")
+    change(case, "db", stop_signal="SIGINT")
+    result = judge(case, world, STOP, 26)
+    assert result["verdict"] == "valid", result["message"]
+    assert "saved" in (tmp_path / "runs/latest/nodes/db.log").read_text()
+
+
+@pytest.mark.docker
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("grace", "status", "reason"),
+    [("4m", "met", ""), ("2s", "broken", "Lost write"), (None, "open", "sunder killed db 16 s after")],
+)
+def test_a_kill_after_a_stop_counts_only_if_the_file_asks_for_it(
+    tmp_path: Path, grace: str | None, status: str, reason: str
+) -> None:
+    case = copy_case(tmp_path, "slow-orderly-stop")
+    edit(case, "sleep(20)", "sleep(200)")
+    change(case, "db", stop_grace_period=grace)
+    result = judge(case, "lockstep", STOP.replace("at: 1s", "at: 4s"))
+    assert reason in select_obligations(result, status)["linearizability"]
+
+
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_services_stop_in_reverse_order_and_run_their_hooks(tmp_path: Path) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    hooks = {
+        name: [{"command": ["bash", "-c", f"sleep 1; : >/dev/tcp/db1/8000 && echo {name} >/proc/1/fd/1"]}]
+        for name in ("post_start", "pre_stop")
+    }
+    change(case, "db2", **hooks)
+    assert judge(case, "docker", STOP, 12)["verdict"] == "valid"
+    assert (tmp_path / "runs/latest/nodes/db2.log").read_text().count("post_start\n") == 2
+    assert "pre_stop" in (tmp_path / "runs/latest/nodes/db2.log").read_text()
+
+
+# Restarts
+
+KILL = "{at: 1s, fault: kill, nodes: all, for: 1s}"
+
+
+@in_both_worlds
+def test_a_node_restarts_after_its_seed_even_if_its_own_heal_comes_first(tmp_path: Path, world: str) -> None:
+    later = "{at: 9s, fault: kill, nodes: all}, {at: 10s, fault: restart, nodes: db2}, {at: 12s, fault: restart, nodes: db1}"
+    result = judge(copy_case(tmp_path, "seed-must-start-first"), world, f"{KILL}, {later}", 20)
+    assert result["verdict"] == "valid", result["message"]
+    assert "ended its process twice" in select_obligations(result, "met")["node:db2"]
+
+
+@pytest.mark.docker
+@pytest.mark.nightly
+def test_a_crash_after_a_start_against_the_file_proves_nothing(tmp_path: Path) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    edit(case, "sleep(4)", 'sleep(80 if os.path.exists("/tmp/values") else 0)')
+    result = judge(case, "lockstep", KILL)
+    assert "in spite of `depends_on`" in select_obligations(result, "open")["node:db2"]
+
+
+@in_both_worlds
+def test_a_kill_keeps_a_node_down_that_was_about_to_restart(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    change(case, "db2", restart="always", depends_on=None)
+    edit(case, "sleep(4)", "sleep(0)")
+    faults = "{at: 1s, fault: kill, nodes: all}, {at: 2s, fault: restart, nodes: db2}, {at: 9s, fault: kill, nodes: db2}"
+    judge(case, world, faults, 18)
+    _, _, kill, heal, *_ = read_faults(case)
+    ended = list_exits(read_journal(tmp_path / "runs/latest/history.jsonl.gz"))
+    times = [each.at_ns for each in ended if each.how == "exit status 1"]
+    assert times and not [each for each in times if kill.end_ns + 10**9 < each < heal.invoke.time]
+
+
+# New addresses
+
+MOVE = "{at: 2s, fault: new-address, nodes: db1, for: 1s}"
+
+
+@in_both_worlds
+def test_names_clients_and_partitions_follow_a_new_address(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    edit(case, "sleep(4)", "sleep(0)")
+    cut = "{at: 1s, fault: partition, blocked: [db1>db2], for: 7s}"
+    again = "{at: 10s, fault: stop, nodes: db1}, {at: 11s, fault: restart, nodes: db1, new_address: true}"
+    result = judge(case, world, f"{cut}, {MOVE}, {again}", 15)
+    assert result["verdict"] == "valid", result["message"]
+    first, second, same, third = (
+        op.value[when]["addresses"]["db1"]
+        for op in read_faults(case)
+        for when in ("before", "after")
+        if "addresses" in op.value[when]
+    )
+    assert second == same and len({first, second, third}) == 3
+
+
+@in_both_worlds
+def test_a_node_that_keeps_the_address_of_its_peer_is_caught(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    edit(case, "sleep(4)", "sleep(0)")
+    edit(case, "(sys.argv[1],", "(socket.gethostbyname(sys.argv[1]),")
+    result = judge(case, world, MOVE)
+    assert result["verdict"] == "invalid" and "db2" in result["message"], result["message"]
+
+
+@pytest.mark.slow
+def test_a_world_with_fixed_addresses_refuses_new_ones(tmp_path: Path) -> None:
+    refused = Case(tmp_path).sunder("run --faults '[{at: 1s, fault: rolling-restart, new_address: true}]'")
+    assert refused.returncode == exits.USAGE and "can get new addresses" in refused.stderr
 
 
 # Processes that end

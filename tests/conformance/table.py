@@ -26,6 +26,7 @@ OTHERS = (
     "custom",
     "end-custom",
     "damage",
+    "new-address",
     "hold-at-point",
     "kill-at-point",
     "power-loss-at-point",
@@ -102,7 +103,8 @@ def page() -> str:
             f"|---|---|{'---|' * len(TESTED)}---|",
             *rows,
             "",
-            "A schedule can also contain `quiesce`, faults on clients, faults at points, and your own faults. They have their own tests.",
+            "A schedule can also contain `quiesce`, faults on clients, faults at points, new addresses, and your own faults.",
+            "They have their own tests.",
             "",
         ]
     )

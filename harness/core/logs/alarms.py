@@ -15,8 +15,9 @@ import msgspec
 
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
 from sunder.harness.core.cluster.cluster import Cluster
+from sunder.harness.core.guarantees import list_expected_exits
 from sunder.harness.core.logs import log_lines, stack_traces
-from sunder.harness.core.parts import Diagnostics, Tolerance
+from sunder.harness.core.parts import Diagnostics
 from sunder.harness.core.world import Output
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Processes, Remark
 from sunder.history.recorder import Recorder
@@ -551,7 +552,7 @@ def record_alarms(
             output,
             began_ns=began_ns,
             strict=Diagnostics.of(database).logs_only_bugs,
-            expected=[each.log for each in Tolerance.of(database).expected_exits if each.fault in families],
+            expected=[each.log for each in list_expected_exits(database, families)],
             exits=[each for each in exits if each.node == node],
         )
         failed, sometimes = assertions([*output.assertions, *cluster.assertions.get(node, ())])

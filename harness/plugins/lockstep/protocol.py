@@ -96,5 +96,6 @@ class Blueprint(msgspec.Struct, frozen=True, kw_only=True):
     """The folders in memory, which are empty at each start."""
     volumes: tuple[str, ...] = ()
     """The paths that keep their content, even if they are inside such a folder."""
+    stop_signal: str = "TERM"
     restart: str = "no"
     """When the program starts again after it has exited by itself, such as `always` or `on-failure:3`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from signal import Signals
 from typing import Any
 
 from sunder.harness.common.errors import UsageError
@@ -11,6 +12,7 @@ from sunder.harness.plugins.lockstep import roots
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command, Mount
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
+from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.nodes.programs import PATH
 
 UNMODELLED = (
@@ -35,7 +37,7 @@ def plan_project(project: Project) -> dict[str, Blueprint]:
                 f"lockstep cannot model `{setting}` of the service {name}: remove it, or use --world docker"
             )
     project = compose.build_images(project)
-    return {name: plan_service(_unescape(each), project) for name, each in project.services.items()}
+    return {name: plan_service(compose.unescape(each), project) for name, each in project.services.items()}
 
 
 def plan_service(service: Service, project: Project) -> Blueprint:
@@ -55,7 +57,7 @@ def plan_service(service: Service, project: Project) -> Blueprint:
     }
     health: dict[str, list[str]] = image.get("Healthcheck") or {}
     test: list[str] = service.get("healthcheck", {}).get("test") or health.get("Test") or ["NONE"]
-    kind, *check = ["NONE"] if service.get("healthcheck", {}).get("disable") else test
+    test = [] if service.get("healthcheck", {}).get("disable") else test
     volumes: dict[str, str] = dict.fromkeys(image.get("Volumes") or (), "volume")
     volumes |= {each["target"]: each["type"] for each in service.get("volumes", ())}
     volumes |= {each.partition(":")[0]: "tmpfs" for each in service.get("tmpfs", ())}
@@ -75,10 +77,24 @@ def plan_service(service: Service, project: Project) -> Blueprint:
         hostname=service.get("hostname", ""),
         aliases=tuple(alias for each in networks for alias in each.get("aliases", ())),
         conditions={name: how["condition"] for name, how in service.get("depends_on", {}).items()},
-        health_check=("/bin/sh", "-c", *check) if kind == "CMD-SHELL" else (*check,),
+        health_check=read_health_check(test),
         temporary=("/dev/shm", *(path for path, how in volumes.items() if how == "tmpfs")),
         volumes=tuple(path for path, how in volumes.items() if how != "tmpfs"),
         restart=_read_restart(service),
+        stop_signal=_read_signal(service.get("stop_signal") or image.get("StopSignal") or "TERM"),
+    )
+
+
+def _read_signal(given: str) -> str:
+    """
+    >>> _read_signal("SIGINT"), _read_signal("quit"), _read_signal("10")
+    ('INT', 'QUIT', 'USR1')
+    """
+    for each in Signals:
+        if given.upper() in (each.name, each.name[3:], str(each.value)):
+            return each.name[3:]
+    raise UsageError(
+        f"lockstep cannot send the stop signal {given}: set `stop_signal`, or use --world docker"
     )
 
 
@@ -93,18 +109,6 @@ def _read_restart(service: Service) -> str:
     return {"none": "no", "on-failure": f"on-failure:{policy.get('max_attempts', 0)}"}.get(
         condition, "always"
     )
-
-
-def _unescape(value: Any) -> Any:
-    match value:
-        case str():
-            return value.replace("$$", "$")
-        case list():
-            return [*map(_unescape, value)]  # pyright: ignore[reportUnknownArgumentType]
-        case dict():
-            return {name: _unescape(each) for name, each in value.items()}  # pyright: ignore[reportUnknownVariableType]
-        case _:
-            return value
 
 
 def _list_mounts(service: Service, project: Project) -> Iterator[Mount]:
@@ -124,7 +128,7 @@ def _list_texts(service: Service, project: Project) -> Iterator[tuple[str, bytes
     """Yields the path and the content of each config and secret."""
     for kind, folder in (("configs", "/"), ("secrets", "/run/secrets")):
         for used in service.get(kind, ()):
-            given = _unescape(getattr(project, kind)[used["source"]])
+            given = compose.unescape(getattr(project, kind)[used["source"]])
             if not ("file" in given or "content" in given):
                 raise UsageError(
                     f"lockstep needs a `file` or a `content` for {used['source']}: add one, or use --world docker"

@@ -18,6 +18,7 @@ HOW = {
     "fsync": "the simulated disk fails an fsync and drops its writes",
     "slow-disk": "the simulated disk delays every fsync",
     "disk-full": "the simulated disk reports that it is full",
+    "new-address": "SIGKILL, then the node gets a new address in the simulated network and in every /etc/hosts",
     "point": MECHANISM,
 }
 SUPPORTS = {family: Support(family, HOW[family]) for family in FAMILIES}

@@ -187,6 +187,19 @@ def build_images(project: Project) -> Project:
     return msgspec.structs.replace(project, services=built)
 
 
+def unescape(value: Any) -> Any:
+    """Replaces `$$` with `$` in all texts of a service, or of a part of it."""
+    match value:
+        case str():
+            return value.replace("$$", "$")
+        case list():
+            return [*map(unescape, value)]  # pyright: ignore[reportUnknownArgumentType]
+        case dict():
+            return {name: unescape(each) for name, each in value.items()}  # pyright: ignore[reportUnknownVariableType]
+        case _:
+            return value
+
+
 def find_source(volume: dict[str, Any]) -> Path | None:
     """Returns the file or directory of this machine that a service mounts. Returns None for other kinds of volumes."""
     return Path(volume["source"].replace("$$", "$")) if volume["type"] == "bind" else None

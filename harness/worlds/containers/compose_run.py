@@ -23,6 +23,7 @@ from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
 from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, make_tmpfs
+from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
 from sunder.harness.worlds.containers.services import ENVIRONMENT, VOLUME, ContainerService, pack_volume
@@ -105,10 +106,11 @@ class ComposeContainers(ForeignContainers):
         return dict(self._addresses)
 
     async def machine(self, node: str, program: Program) -> ContainerNode:
-        made = await self._attach(node, program)
+        made = await self._attach(node, adapt_program(program, self._project, node))
         if self._project.services[node].get("restart", "no") != "no":
             await made.await_last_restart(self._began_ns)
         await made.launch()
+        made.service = self._project.services[node]
         return made
 
     async def check(self, nodes: Mapping[str, RunningNode]) -> None:
@@ -117,7 +119,9 @@ class ComposeContainers(ForeignContainers):
 
     async def watch_others(self) -> dict[str, RunningNode]:
         idle = Program(port=0, ready=connection_problem)
-        others = await concurrently(self._attach(name, idle) for name in self._others)
+        others = await concurrently(
+            self._attach(name, adapt_program(idle, self._project, name)) for name in self._others
+        )
         await concurrently(each.adopt(self._began_ns) for each in others)
         return {each.name: each for each in others}
 

@@ -21,13 +21,16 @@ import docker.errors
 from sunder.checkers.health.crashes import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import Reply, State
+from sunder.harness.worlds.containers.compose import Service, unescape
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     ContainerShell,
     Engine,
     ask_engine,
 )
+from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.nodes.node import (
+    HEALTH_S,
     LOG_S,
     POLL_S_MAX,
     SHARED_FOLDERS,
@@ -57,7 +60,7 @@ class ContainerNode(RunningNode):
     shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "docker kill, which kills all processes of the container",
-        "TERM": "the stop signal of the image",
+        "TERM": "the stop signal of the service or its image",
         "STOP": "docker pause, which freezes all processes of the container",
         "CONT": "docker unpause",
     }
@@ -70,6 +73,9 @@ class ContainerNode(RunningNode):
         `client` is the connection to the engine through which this shell is opened.
         """
         self.container = container
+        self.service: Service = {}
+        """Its entry in the compose file."""
+        self._config: dict[str, Any] = {}
         self.replace_container: Callable[[Program], Awaitable[str]] | None = None
         """A function that replaces the stopped container with one for another program, and returns the new id."""
         self._exited_ns = time.time_ns()
@@ -83,6 +89,13 @@ class ContainerNode(RunningNode):
     @property
     def root(self) -> str:
         return f"/proc/{self.pid}/root"
+
+    @property
+    def stop_seconds(self) -> float | None:
+        own = self._config.get("StopTimeout")  # -1 stands for no limit
+        if self.program.stop_seconds is not None or own is None:
+            return self.program.stop_seconds
+        return own if own >= 0 else None
 
     def _enter(self) -> list[str]:
         # Mount /sys again, so that it shows the interfaces of this network namespace.
@@ -99,12 +112,45 @@ class ContainerNode(RunningNode):
         ]
 
     async def _execute(self, command: Sequence[str]) -> Reply:
+        return await self._run(command, self.program.start_seconds)
+
+    async def _run(self, command: Sequence[str], limit_s: float, **options: Any) -> Reply:
         def run(api: Any) -> Reply:
-            made = api.exec_create(self.container, list(command))["Id"]
+            made = api.exec_create(self.container, list(command), **options)["Id"]
             printed = api.exec_start(made)
             return Reply(api.exec_inspect(made)["ExitCode"], printed.decode(errors="replace"))
 
-        return await self._ask(run, self.program.start_seconds)
+        return await self._ask(run, limit_s)
+
+    async def is_healthy(self) -> bool:
+        """Runs the check itself, because the engine's last result may be older than a fault."""
+        check: dict[str, list[str]] = self._config.get("Healthcheck") or {}
+        words = read_health_check(check.get("Test") or [])
+        with contextlib.suppress(docker.errors.APIError):  # the container has just stopped
+            return not words or (await self._run(words, HEALTH_S)).status == 0
+        return False
+
+    async def _run_hooks(self, moment: str) -> None:
+        """Runs the commands in `post_start` or `pre_stop`. One that fails does not hold up the fault."""
+        for hook in unescape(self.service.get(moment, [])):
+            options = {key: hook[key] for key in ("user", "privileged", "environment") if key in hook}
+            with contextlib.suppress(docker.errors.APIError, NodeProblem):
+                await self._run(
+                    hook["command"], self.program.restart_seconds, workdir=hook.get("working_dir"), **options
+                )
+
+    async def launch_now(self) -> None:
+        await super().launch_now()
+        if self.neighbours:  # Compose has run the hooks of the first start
+            await self._run_hooks("post_start")
+
+    async def cancel_start(self) -> None:
+        def cancel(api: Any) -> None:
+            if api.inspect_container(self.container)["State"]["Restarting"]:
+                api.stop(self.container, timeout=0)
+
+        await super().cancel_start()
+        await self._ask(cancel)
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:
         """Returns a dict that maps the name of the container's image to its digest.
@@ -212,7 +258,7 @@ class ContainerNode(RunningNode):
     async def _has_new_process(self) -> bool:
         """Whether the container was started since the last call. If so, the next command enters its new namespace."""
         seen = await self._ask(lambda api: api.inspect_container(self.container))
-        pid = int(seen["State"]["Pid"])
+        pid, self._config = int(seen["State"]["Pid"]), seen["Config"]
         self.has_network = pid != 0
         if pid in (0, self.pid):
             return False
@@ -234,6 +280,8 @@ class ContainerNode(RunningNode):
                 case _:
                     api.kill(self.container, name)
 
+        if name == "TERM":
+            await self._run_hooks("pre_stop")
         try:
             await self._ask(send)
         except docker.errors.APIError as trouble:

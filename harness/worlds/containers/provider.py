@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import docker.errors
 import docker.types
@@ -37,7 +37,7 @@ from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import LOG, Program
-from sunder.harness.worlds.nodes.provider import Provider
+from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.remote import Remote
 
 T = TypeVar("T")
@@ -46,6 +46,8 @@ LOGGER = logging.getLogger(__name__)
 
 DEFAULT = "default"
 """The name of the network, unless a compose file names others."""
+
+MOVABLE = Support("new-address", "SIGKILL, then the container joins its networks with new addresses")
 
 
 class Containers(Provider):
@@ -71,6 +73,8 @@ class Containers(Provider):
         """If `keep` may be called, the file that it creates. Until then, the containers of a killed run are removed."""
         self._isolated = isolated
         self._addresses: dict[str, str] = {}
+        self._former: list[str] = []
+        """The addresses that nodes have given up, the oldest first."""
         self._clients: list[Engine] = []
         self._is_clean = True
         """Whether the engine has no containers or networks of this run."""
@@ -110,6 +114,40 @@ class Containers(Provider):
         made.shared_folders = SHARED_FOLDERS
         await made.write_files()
         return made
+
+    async def move(self, node: str) -> str:
+        try:
+            moved = await self._create(self._reconnect, f"sunder-{self.run_id}-{node}")
+        except docker.errors.APIError as trouble:
+            raise DockerProblem(
+                f"The engine could not give {node} a new address: {trouble.explanation}"
+            ) from None
+        for addresses in self.names.values():
+            addresses[:] = [moved.get(each, each) for each in addresses]
+        self._addresses[node] = moved[self._addresses[node]]
+        return self._addresses[node]
+
+    def _reconnect(self, container: str) -> dict[str, str]:
+        """Returns the new address for each old one. A former address is used again only if no other is free."""
+        moved: dict[str, str] = {}
+        with open_engine() as client:
+            api: Any = client.api
+            taken = {
+                cast("dict[str, str]", place["IPAMConfig"] or {}).get("IPv4Address") or place["IPAddress"]
+                for each in api.containers(all=True, filters={"name": f"sunder-{self.run_id}"})
+                for place in each["NetworkSettings"]["Networks"].values()
+            }
+            for network, place in api.inspect_container(container)["NetworkSettings"]["Networks"].items():
+                subnet = IPv4Network(api.inspect_network(network)["IPAM"]["Config"][0]["Subnet"])
+                old = place["IPAMConfig"]["IPv4Address"]
+                moved[old] = choose_address(subnet, taken, self._former)
+                self._former.append(old)
+                api.disconnect_container_from_network(container, network)
+                links = [each.split(":") for each in place["Links"] or ()]
+                api.connect_container_to_network(
+                    container, network, moved[old], aliases=place["Aliases"], links=links
+                )
+        return moved
 
     def _shell(self, node: str, client: Engine, container: str) -> Remote:
         return ContainerShell(node, client, container)
@@ -277,7 +315,7 @@ def examine_containers(tag: str = "") -> Diagnosis:
                 tag = tag or image.current(client)
             except image.NoImage as missing:
                 return _unusable(str(missing), version, Check("image", str(missing)))
-            supports = diagnosis.supports(_try_mechanisms(client, tag))
+            supports = diagnosis.supports(_try_mechanisms(client, tag)) | {MOVABLE.family: MOVABLE}
             return Diagnosis(supports, (version, Check("image", tag)))
     except DockerProblem as missing:
         return _unusable(str(missing), Check("engine", str(missing)))

@@ -46,7 +46,7 @@ EXCLUSIONS = ("com.antithesis.exclude.faults", "com.antithesis.exclude_from_faul
 
 EXCLUDED = {
     "network": ("partition", "network"),
-    "kill": ("kill", "power", "wipe", "rollback", "point"),
+    "kill": ("kill", "new-address", "power", "wipe", "rollback", "point"),
     "pause": ("pause", "throttle", "point"),
     "stop": ("stop",),
 }

@@ -98,6 +98,16 @@ class ContainerWorld(RealWorld):
         if Deployment.of(test.database).start_order != "together" and self.find_compose_file(test.database):
             yield f"the compose file decides in which order its services start: use `depends_on`, and remove `start_order` from {name}"
 
+    def address_problem(self, database: Database) -> str:
+        if self.finds_running_nodes(database):
+            return super().address_problem(database)
+        services = self.read_project(database).services
+        for name, role in self.choose_roles(database).items():
+            networks = services[name].get("networks", {}).values()
+            if role != "other" and any(each.get("ipv4_address") for each in networks):
+                return f"the compose file fixes the address of {name}: remove `ipv4_address`, or leave out new-address"
+        return ""
+
     def missing(self, database: Database) -> Iterator[str]:
         if self.roles and self.find_compose_file(database) is None:
             yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"

@@ -1,6 +1,6 @@
 """Lists the ways to inject faults into real nodes, and finds out which of them work on a machine."""
 
-from sunder.harness.core.world import BY_THE_DATABASE, Support
+from sunder.harness.core.world import BY_THE_DATABASE, UNMOVABLE, Support
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.client_links import ClientLinks
 from sunder.harness.worlds.nodes.mechanisms.clocks import Clocks
@@ -36,7 +36,7 @@ def script() -> str:
 def supports(printed: str) -> dict[str, Support]:
     """Reads the output of `script`. Returns the support for each family of faults."""
     outputs = printed.split(_SEPARATOR)
-    found = {each.family: each for each in ALWAYS}
+    found = {each.family: each for each in (*ALWAYS, UNMOVABLE)}
     for number, mechanism in enumerate(MECHANISMS):
         found |= mechanism.supports(outputs[number] if number < len(outputs) else "")
     return {family: found[family] for family in FAMILIES}

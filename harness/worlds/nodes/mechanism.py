@@ -58,6 +58,9 @@ class Mechanism:
     async def put_back(self, node: RunningNode) -> None:
         """Makes sure that active faults continue after a node has restarted. Raises NodeProblem if this fails."""
 
+    async def follow_addresses(self) -> None:
+        """Makes sure that active faults continue after nodes have got new addresses. Raises NodeProblem if this fails."""
+
     async def clocks(self) -> dict[str, Clock]:
         """Returns the difference between each node's clock and the clock of the node's machine."""
         return {}

@@ -22,8 +22,10 @@ from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
+from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
 from sunder.history.alarms import LEFT_CLUSTER, MANAGED, REPLACED, RESTARTED, VANISHED, Exit
+from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 
 POLL_S = 0.01
@@ -37,6 +39,8 @@ CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
 SILENT = "no answer"
 """Why a connection attempt failed, if it was not even refused."""
+HEALTH_S = 30.0
+"""The maximum time for a health check, as in Docker."""
 CHANGE_S = 0.3
 """How long to watch whether a file changes."""
 CHILDREN_END_S = 2.0
@@ -122,6 +126,8 @@ class RunningNode:
     usual_ports = frozenset[int]()
     """If the program has no port for clients, the ports on which it was first seen to listen during the run."""
     _learns_ports = False
+    start_order: StartOrder | None = None
+    """Decides when the program may restart. None before the run."""
 
     def __init__(self, name: str, address: str, remote: Remote, program: Program) -> None:
         self.name = name
@@ -196,6 +202,27 @@ class RunningNode:
         """The address and the port at which this machine reaches the node's program."""
         return ("127.0.0.1", self.tunnel_port) if self.tunnel_port else (self.address, self.program.port)
 
+    @property
+    def stop_seconds(self) -> float | None:
+        return self.program.stop_seconds
+
+    @property
+    def needs(self) -> Mapping[str, bool]:
+        return self.program.needs
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether the program will start as soon as the services that it needs are ready."""
+        return self.start_order is not None and self.start_order.is_waiting(self.name)
+
+    async def cancel_start(self) -> None:
+        if self.start_order is not None:
+            await self.start_order.cancel(self.name)
+
+    async def is_healthy(self) -> bool:
+        """Runs the health check of the node's image or service, if there is one. Raises NodeProblem."""
+        return True
+
     async def write_files(self) -> None:
         """Writes the program's files. Raises NodeProblem if this fails."""
         for path, content in self.program.files.items():
@@ -249,6 +276,11 @@ class RunningNode:
         return found | dict(line.split("\t") for line in (reply.output.splitlines() if reply else ()))
 
     async def launch(self) -> None:
+        """Starts the program now, or in the background once the services that it needs are ready."""
+        if not (self.start_order and await self.start_order.holds_back(self)):
+            await self.launch_now()
+
+    async def launch_now(self) -> None:
         """Starts the program, but does not wait until it is ready. Raises NotReady if this fails."""
         async with self._watching:
             with contextlib.suppress(NodeProblem):  # the machine of the last process may be gone
@@ -485,7 +517,7 @@ class RunningNode:
             await self._send("CONT")
         if state != "dead":
             await self._send("TERM")
-        deadline = time.monotonic() + processes.STOP_S
+        deadline = time.monotonic() + processes.find_grace_s(self)
         while await self.state() != "dead":
             if time.monotonic() > deadline:
                 await self._send("KILL")
@@ -679,6 +711,8 @@ class RunningNode:
 
     async def recovers(self) -> str:
         """Waits until the program is ready after a restart. Returns "", or the reason if it is not ready in time."""
+        if self.start_order and not await self.start_order.await_launch(self):
+            return STARTING
         if self.is_cut_off or await self.answers(self.program.restart_seconds):
             return ""
         return f"does not answer ({self.obstacle}); {await self.log_end()}"

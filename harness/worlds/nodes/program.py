@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -61,6 +62,10 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum time until the program serves clients, if all nodes start together."""
     restart_seconds: float = 20.0
     """The maximum time until the program serves clients, if only this node restarts."""
+    stop_seconds: float | None = None
+    """The time from the stop signal until SIGKILL. None if the user has named none."""
+    needs: dict[str, bool] = {}
+    """The services that must run before each restart, directly or through others, and whether they must be healthy."""
     scrape: bytes = b""
     """A request for the metrics in Prometheus' text format. Empty if the program has no metrics."""
     directory: str = DIRECTORY
@@ -76,6 +81,14 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """A function that returns the program for another version of the system. None if there is no other version."""
     joining: Callable[[Mapping[str, str], int], Program] | None = None
     """A function that returns the program of a new member, from the members' addresses and the number of the join."""
+
+    def mentions(self, address: str) -> bool:
+        """Whether the command, the environment or a file contains an IPv4 address."""
+        return bool(
+            re.search(
+                rf"(?<!\d){re.escape(address)}(?!\d)", str((self.command, self.environment, self.files))
+            )
+        )
 
     def is_like(self, other: Program) -> bool:
         """Whether nothing but the variable VERSION tells two programs apart, and the command does not use it."""

@@ -98,6 +98,7 @@ class Programs:
             after=self._starts_after(node, [*addresses]),
             start_seconds=Timing.of(database).start_seconds,
             restart_seconds=Timing.of(database).restart_seconds,
+            stop_seconds=Timing.of(database).stop_seconds,
             another=lambda version: self._upgrade(version).build(node, addresses),
             joining=lambda members, number: self._join(number).build(node, members),
         )

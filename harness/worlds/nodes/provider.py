@@ -8,12 +8,13 @@ import io
 import re
 import secrets
 import tarfile
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Container, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
+from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any, TypeVar
 
-from sunder.harness.core.world import Support
+from sunder.harness.core.world import FIXED_ADDRESSES, Support, Unsupported
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.services import Service
@@ -70,6 +71,10 @@ class Provider:
 
     async def check(self, nodes: Mapping[str, RunningNode]) -> None:
         """Called when all nodes serve clients. Raises NodeProblem if faults would not have the intended effect."""
+
+    async def move(self, node: str) -> str:
+        """Gives a dead node a new address, and returns it. Its names must resolve to this address from now on."""
+        raise Unsupported(FIXED_ADDRESSES)
 
     async def watch_others(self) -> dict[str, RunningNode]:
         """Returns the services that run beside the nodes, such as jobs. Called after `check`. They are in `other_logs`."""
@@ -132,6 +137,20 @@ class Provider:
         self._changes.add(task)
         task.add_done_callback(self._changes.discard)
         return await asyncio.shield(task)
+
+
+def choose_address(subnet: IPv4Network, taken: Container[str], former: Sequence[str]) -> str:
+    """Returns a free address of a subnet that was never used, or else the one that was given up first.
+
+    >>> choose_address(IPv4Network("10.0.0.0/29"), {"10.0.0.6"}, ["10.0.0.5"])
+    '10.0.0.4'
+    """
+    left = {address: when for when, address in enumerate(former)}
+    # The engine gives the lowest addresses to the gateway and to clients.
+    highest = (str(subnet[-back]) for back in range(2, min(subnet.num_addresses - 1, 200)))
+    if not (free := [each for each in highest if each not in taken]):
+        raise Unsupported(f"the network {subnet} has no free address")
+    return min(free, key=lambda each: left.get(each, -1))
 
 
 def pack(

@@ -15,10 +15,10 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from sunder.checkers.health.faults import UNCONFIRMED
+from sunder.checkers.health.faults import SPARE_PROCESSES, UNCONFIRMED
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common import limits
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay, from_each
 from sunder.harness.core.client import Client, Node
@@ -47,8 +47,9 @@ from sunder.harness.worlds.nodes.pool.pool import Pool, open_pool
 from sunder.harness.worlds.nodes.program import VERSION, BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.standbys import await_life
+from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.nodes.transport import NodeTransport
-from sunder.harness.worlds.processes import Processes, restart, states
+from sunder.harness.worlds.processes import KILLED_LATE, STOP_S, Processes, restart, states
 from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
@@ -58,7 +59,7 @@ from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence, Quiesce, Settle
 from sunder.nemeses.point import PointFault, PowerLossAtPoint
-from sunder.nemeses.process import Kill, Pause, PowerLoss, ProcessFault, Restart, Resume
+from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
 
 T = TypeVar("T")
@@ -118,6 +119,8 @@ class NodesWorld:
         self._ready = {name: asyncio.Event() for name in self._all}
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
+        self._order = StartOrder(self._nodes, self._report)
+        self._recorder: Recorder | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._transports = WeakKeyDictionary[NodeTransport, None]()
         self._noticing = asyncio.Lock()
@@ -154,7 +157,11 @@ class NodesWorld:
         return self.provider.services
 
     def report_to(self, recorder: Recorder) -> None:
-        """Does nothing, because real nodes show only what they are asked for."""
+        self._recorder = recorder
+
+    def _report(self, departure: alarms.Departure) -> None:
+        if self._recorder is not None:
+            self._recorder.observe(alarms.DEPARTURE, departure)
 
     def summary(self) -> Summary:
         addresses = {
@@ -184,6 +191,8 @@ class NodesWorld:
             self._clients.launcher.begin()
         serving = {name: address for name, address in addresses.items() if name in self.nodes}
         programs = {name: self._make_program(name, dict(serving)) for name in self._all}
+        if NewAddress.family in self._families:
+            _require_names(programs, addresses)
         start_seconds = max(program.start_seconds for program in programs.values())
         try:
             async with asyncio.timeout(start_seconds):
@@ -224,6 +233,7 @@ class NodesWorld:
                 await self._clients.launcher.prepare_signals()
         for node in self._watched.values():
             node.meet(self._watched)
+            node.start_order = self._order
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
@@ -300,6 +310,7 @@ class NodesWorld:
 
     async def _stop(self, is_interrupted: bool) -> None:
         self._processes.end_throttling(self._all)
+        self._order.close()
         await self.provider.settle()
         if self._collection is not None and not is_interrupted:
             if self._collection.stops_nodes:
@@ -431,7 +442,9 @@ class NodesWorld:
         """
         if not self._injections:
             await self._notice_restarts()
-        return await self._observe()
+        held = [name for name, node in self._nodes.items() if node.is_held_back]  # they count as starting
+        state = await self._observe()
+        return msgspec.structs.replace(state, silent=(*dict.fromkeys([*state.silent, *held]),))
 
     async def _observe(self) -> ClusterState:
         return await observe(self._nodes, self._mechanisms)
@@ -469,7 +482,12 @@ class NodesWorld:
 
     @property
     def restart_ns(self) -> int:
-        return int(max(node.program.restart_seconds for node in self._nodes.values()) * 1e9)
+        own = {
+            name: each.program.restart_seconds + (each.stop_seconds or 0)
+            for name, each in self._nodes.items()
+        }
+        chains = ((name, *node.needs) for name, node in self._nodes.items())
+        return int(max(sum(own.get(name, 0) for name in chain) for chain in chains) * 1e9)
 
     # Faults
 
@@ -507,6 +525,9 @@ class NodesWorld:
         try:
             if isinstance(fault, Pause) and until_ns != NEVER:
                 evidence = await self._pause_briefly([self._nodes[name] for name in fault.nodes], hold_ns)
+            elif fault.family in SPARE_PROCESSES:
+                async with self._order.changing_faults():
+                    evidence = await self._inject(fault, until_ns)
             else:
                 evidence = await self._inject(fault, until_ns)
         finally:
@@ -519,6 +540,15 @@ class NodesWorld:
         if isinstance(fault, Restart):
             members = tuple(name for name in fault.nodes if not self._nodes[name].has_left)
             fault = msgspec.structs.replace(fault, nodes=members)
+        if isinstance(fault, NewAddress):
+            return _add_addresses(
+                await self._inject(Kill(fault.nodes), until_ns), await self._move(fault.nodes)
+            )
+        if isinstance(fault, Restart) and fault.new_address:
+            moved, plain = await self._move(fault.nodes), msgspec.structs.replace(fault, new_address=False)
+            return _add_addresses(await self._inject(plain, until_ns), moved)
+        if isinstance(fault, Stop):
+            return await self._stop_nodes(fault)
         if isinstance(fault, Restart) and fault.upgraded:
             return await self._upgrade([self._nodes[name] for name in fault.nodes], fault.version)
         if isinstance(fault, ProcessFault):
@@ -530,6 +560,32 @@ class NodesWorld:
             return await self._strike_point(fault)
         # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
         return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
+
+    async def _stop_nodes(self, fault: Stop) -> Evidence:
+        evidence = await self._processes.inject(fault)
+        for name in fault.nodes:
+            if self._nodes[name].stop_seconds is None and KILLED_LATE in str(evidence.after[name]):
+                text = (
+                    f"sunder killed {name} {STOP_S:g} s after asking it to stop (set `stop_grace_period` in the "
+                    "compose file, or `stop_seconds` in `sunder.Timing`)"
+                )
+                self._report(alarms.Departure(name, text, has_killed=True))
+        return evidence
+
+    async def _move(self, names: Iterable[str]) -> dict[str, tuple[str, str]]:
+        """Gives the dead ones of these nodes new addresses. Returns the old and the present address of each node."""
+        moved: dict[str, tuple[str, str]] = {}
+        for name in names:
+            node, old = self._nodes[name], self._nodes[name].address
+            await node.cancel_start()
+            if await node.state() == "dead":
+                node.address = await self.provider.move(name)
+                node.peer = node.peer._replace(address=node.address)
+            moved[name] = old, node.address
+        async with self._order.changing_faults():
+            for each in self._mechanisms:
+                await each.follow_addresses()
+        return moved
 
     async def _pause_briefly(self, nodes: list[RunningNode], hold_ns: int) -> Evidence:
         """Lets each node's machine end a pause, because a second command from here would come too late."""
@@ -595,6 +651,28 @@ class NodesWorld:
         )
 
 
+def _require_names(programs: Mapping[str, Program], addresses: Mapping[str, str]) -> None:
+    """Raises UsageError if a program would start with an address that is no longer right."""
+    for name, program in programs.items():
+        if any(map(program.mentions, addresses.values())):
+            raise UsageError(
+                f"nodes cannot get new addresses, because the command, the environment or a file of {name} contains "
+                "one: use `node.name` instead of `node.address` there, or leave out new-address"
+            )
+
+
+def _add_addresses(evidence: Evidence, moved: Mapping[str, tuple[str, str]]) -> Evidence:
+    after = evidence.after | {"addresses": {name: new for name, (_, new) in moved.items()}}
+    if kept := [name for name, (old, new) in moved.items() if old == new]:
+        after[UNCONFIRMED] = f"{kept[0]} kept its address, because it was running: kill or stop it first"
+    return msgspec.structs.replace(
+        evidence,
+        mechanism=f"{evidence.mechanism}, and a new address",
+        before=evidence.before | {"addresses": {name: old for name, (old, _) in moved.items()}},
+        after=after,
+    )
+
+
 async def _notice_exits(node: RunningNode, *, is_last: bool = False) -> str:
     """Does the same as `node.notice_exits`. Returns the problem if the machine does not answer."""
     try:
@@ -612,7 +690,7 @@ async def _down(node: RunningNode) -> str:
                 return await _await_ports(node)
             return "" if node.is_cut_off or node.has_left else await await_life(node, LAST_ANSWER_S)
         if await node.state() == "dead":
-            return EXITED
+            return await _obstacle(node) if node.is_held_back else EXITED
     return node.obstacle or "no answer"
 
 
@@ -640,6 +718,8 @@ def _times_by_size(log: bytes, sizes: Sequence[tuple[int, int]]) -> Iterator[Wri
 
 async def _obstacle(node: RunningNode) -> str:
     """Returns why the node does not serve clients, or ""."""
+    if node.is_held_back:
+        return f"it waits for {', '.join(node.needs)}"
     obstacle = await node.unready()
     try:
         return EXITED if obstacle and await node.stays_dead() else obstacle

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common.draws import Draws, moment
 from sunder.harness.common.wallclock import Deviation
-from sunder.harness.core.world import DatabaseFault, Unsupported, by_others
+from sunder.harness.core.world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
 from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.link_quality import Quality, Train
@@ -98,6 +98,8 @@ class FaultInjector:
         self._trace.flush()
         if isinstance(fault, faults.Restart) and fault.upgraded:
             raise Unsupported("the simulator runs one version of the store: use real nodes for upgrades")
+        if isinstance(fault, faults.NewAddress) or (isinstance(fault, faults.Restart) and fault.new_address):
+            raise Unsupported(FIXED_ADDRESSES)
         if isinstance(fault, ProcessFault):
             return await self._processes.inject(fault)
         if isinstance(fault, ClockFault):

@@ -41,6 +41,8 @@ class SimProcess:
         "STOP": "all events of the process wait, in order, until it resumes",
         "CONT": "the waiting events of the process happen, in order",
     }
+    stop_seconds = None
+    needs = ()
 
     machine: Machine
     loop: SimLoop
@@ -112,6 +114,9 @@ class SimProcess:
 
     async def refuses(self) -> bool:
         return self.machine.process is None
+
+    async def cancel_start(self) -> None:
+        """Does nothing, because only `launch` starts a process."""
 
     async def kill_children(self) -> None:
         """Does nothing, because simulated processes have no children."""

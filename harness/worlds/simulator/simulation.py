@@ -22,6 +22,7 @@ from sunder.harness.core.client import Client
 from sunder.harness.core.transport import Transport
 from sunder.harness.core.world import (
     BY_THE_DATABASE,
+    UNMOVABLE,
     NodeControl,
     Output,
     Summary,
@@ -114,6 +115,8 @@ def find_support(family: str) -> Support:
         return BY_THE_DATABASE
     if family == "client":
         return Support(family, "frozen and cut connections of clients")
+    if family == UNMOVABLE.family:
+        return UNMOVABLE
     if family == "point":
         return Support(family, remedy=NO_POINTS)
     if family in MECHANISMS:

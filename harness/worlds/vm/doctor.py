@@ -7,7 +7,7 @@ import shutil
 import subprocess
 
 from sunder.harness.common.processes import has_proc
-from sunder.harness.core.world import Check, Diagnosis, Support
+from sunder.harness.core.world import UNMOVABLE, Check, Diagnosis, Support
 from sunder.harness.worlds.containers.engine import DockerProblem, engine
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.vm.machine import INSTALL, QEMU
@@ -32,7 +32,9 @@ def examine_emulator() -> Diagnosis:
         return Diagnosis(diagnosis.without(remedy), checks)
     how = "the same mechanism as in containers, with the emulated machine's own kernel"
     supports = {family: Support(family, how) for family in FAMILIES}
-    return Diagnosis(supports | {"point": Support("point", remedy=NO_POINTS)}, checks)
+    return Diagnosis(
+        supports | {"point": Support("point", remedy=NO_POINTS), UNMOVABLE.family: UNMOVABLE}, checks
+    )
 
 
 def system_problem() -> str:

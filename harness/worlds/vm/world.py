@@ -11,7 +11,7 @@ from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import Diagnosis, Tell
+from sunder.harness.core.world import FIXED_ADDRESSES, Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.nodes.client_processes import ProcessClient
@@ -31,6 +31,8 @@ class Emulator(ContainerWorld):
     def problems(self, test: Test) -> Iterator[str]:
         if isinstance(test.database, Simulated):
             yield f"{test.database.name} repeats exactly in the simulator, which is much faster: use --world sim"
+        if "new-address" in test.needed_families:
+            yield f"{FIXED_ADDRESSES}: leave out new-address, or use --world docker"
         if "point" in test.families:
             from sunder.harness.worlds.vm.doctor import NO_POINTS
 

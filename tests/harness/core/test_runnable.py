@@ -89,7 +89,7 @@ def test_the_schedule_of_every_workload_can_run_again(name: str) -> None:
     settings = resolve(
         {
             "workload": name,
-            "nemesis": ",".join(family for family in FAMILIES if family not in impossible),
+            "nemesis": ",".join(family for family in FAMILIES if family not in (*impossible, "new-address")),
             "spares": 2,
             "unrestricted": True,
         }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from ipaddress import IPv4Network
 from itertools import count
 from pathlib import Path, PurePosixPath
 
@@ -16,16 +17,25 @@ from sunder.harness.plugins.lockstep.controller.mechanisms import (
     SimulatedDisks,
     measure_links,
 )
-from sunder.harness.plugins.lockstep.controller.node import SimulatedNode, run_command, split_lines
+from sunder.harness.plugins.lockstep.controller.node import SimulatedNode, split_lines
 from sunder.harness.plugins.lockstep.controller.requests import ask
-from sunder.harness.plugins.lockstep.protocol import CONTROLLER, CONTROLLER_ADDRESS, Blueprint, Machine, Mount
+from sunder.harness.plugins.lockstep.protocol import (
+    CLIENTS_ADDRESS,
+    CONTROLLER,
+    CONTROLLER_ADDRESS,
+    Blueprint,
+    Machine,
+    Mount,
+)
 from sunder.harness.plugins.lockstep.supports import SUPPORTS
+from sunder.harness.worlds.containers.compose import Project
+from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import ASSERTIONS, NotReady, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.observer import PROBE, look_at_process
 from sunder.harness.worlds.nodes.program import FOLDER, Program
-from sunder.harness.worlds.nodes.provider import Provider
+from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
 
@@ -40,9 +50,12 @@ RESOLVER = {
 
 
 class Machines(Provider):
-    def __init__(self, test: Test, folder: Path, blueprints: Mapping[str, Blueprint]) -> None:
+    def __init__(
+        self, test: Test, folder: Path, blueprints: Mapping[str, Blueprint], project: Project
+    ) -> None:
         super().__init__((*test.nodes, *test.supporting_nodes), folder)
-        self._test, self._blueprints = test, blueprints
+        self._test, self._blueprints, self._project = test, blueprints, project
+        self._former: list[str] = []
         self.other_logs = tuple(name for name in blueprints if name not in self._nodes)
         self._made: dict[str, SimulatedNode] = {}
         self._starting: list[asyncio.Task[SimulatedNode]] = []
@@ -60,6 +73,7 @@ class Machines(Provider):
 
     async def machine(self, node: str, program: Program) -> SimulatedNode:
         blueprint, has_data = self._blueprints[node], node in self._test.nodes and self._knows_data()
+        program = adapt_program(program, self._project, node)
         trees = [Mount(target, (str(source.resolve()),)) for target, source in program.trees.items()]
         machine = Machine(
             name=node,
@@ -88,6 +102,15 @@ class Machines(Provider):
         for name in self.other_logs:
             await self._meets(name, "service_completed_successfully")
 
+    async def move(self, node: str) -> str:
+        old, taken = self._addresses[node], {*self._addresses.values(), CONTROLLER_ADDRESS, CLIENTS_ADDRESS}
+        new = self._addresses[node] = choose_address(IPv4Network(f"{old}/24", False), taken, self._former)
+        self._former.append(old)
+        for name in ask("move", node, new):  # a start script may have added lines
+            hosts = ask("read_file", name, "/etc/hosts").replace(f"\n{old} ".encode(), f"\n{new} ".encode())
+            ask("write_file", name, "/etc/hosts", hosts, False)
+        return new
+
     async def watch_others(self) -> dict[str, RunningNode]:
         return {name: self._made[name] for name in self.other_logs}
 
@@ -107,10 +130,8 @@ class Machines(Provider):
             return False
         if (status := ask("read_status", node.job)) and not node.will_restart:
             raise NotReady(f"The service {name} exited with status {status}; {await node.log_end()}.")
-        if condition == "service_healthy" and (words := node.blueprint.health_check):
-            return not (
-                await run_command(name, node.make_command(words, {}), node.program.start_seconds)
-            ).status
+        if condition == "service_healthy":
+            return await node.is_healthy()
         return condition != "service_completed_successfully" or status == 0
 
     def _knows_data(self) -> bool:

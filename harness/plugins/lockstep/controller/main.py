@@ -45,7 +45,7 @@ class Inside(Lockstep):
         return self.job.project
 
     def provide(self, test: Test, folder: Path) -> Machines:
-        return Machines(test, folder, self.job.blueprints)
+        return Machines(test, folder, self.job.blueprints, self.job.project)
 
     def _make_launcher(self, client: type[ProcessClient], surroundings: Surroundings) -> Launcher:
         if self.job.client is None:

@@ -25,7 +25,7 @@ from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
 from sunder.harness.worlds.nodes.listener import Listener, Server
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles
-from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, EXIT, RunningNode, reason_in
+from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import FOLDER, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
 from sunder.harness.worlds.processes import Signal
@@ -174,6 +174,18 @@ class SimulatedNode(RunningNode):
             self._restarter = None
         return self._restarter is not None
 
+    async def cancel_start(self) -> None:
+        await super().cancel_start()
+        self._cancel_restarts()
+
+    async def is_healthy(self) -> bool:
+        words = self.blueprint.health_check
+        with suppress(RemoteBroken):
+            return not (
+                words and (await run_command(self.name, self.make_command(words, {}), HEALTH_S)).status
+            )
+        return False
+
     def _cancel_restarts(self) -> None:
         if self._restarter is not None:
             self._restarter.cancel()
@@ -190,7 +202,7 @@ class SimulatedNode(RunningNode):
             is_steady = time.monotonic() > began + STEADY_S
             delay_s = RESTART_S if is_steady else min(max(RESTART_S, 2 * delay_s), RESTART_S_MAX)
             await asyncio.sleep(delay_s)
-            await self.launch()
+            await self.launch_now()  # the engine knows nothing of `depends_on`
 
     async def answers(self, limit_s: float) -> bool:
         """Before the run, a program that will be restarted may exit, for example until its peers are ready."""
@@ -234,7 +246,8 @@ class SimulatedNode(RunningNode):
     async def _send(self, name: Signal) -> None:
         if name in ("KILL", "TERM"):  # the node stays down until the heal
             self._cancel_restarts()
-        ask("signal", self.name, self.job, name)
+        is_stop = name == "TERM"
+        ask("signal", self.name, self.job, self.blueprint.stop_signal if is_stop else name, is_stop)
 
     async def kill_children(self) -> None:
         if self.job >= 0 and await self.exit() and await self.state() != "dead":

@@ -286,11 +286,11 @@ class Control:
         """Returns the names of the program's processes that have started before this one."""
         return [_name(each) for each in list_program(self._nodes[name]) if each.local_id < local_id]
 
-    def signal(self, name: str, number: int, signal_name: str) -> None:
-        """Sends a signal to a node's program. Only its first process and that one's group get SIGTERM."""
+    def signal(self, name: str, number: int, signal_name: str, is_stop: bool) -> None:
+        """Sends a signal to a node's program. Only its first process and that one's group get the stop signal."""
         node, job = self._nodes[name], self.jobs[number]
         targets = list_program(node)
-        if signal_name == "TERM" and job.first in targets:
+        if is_stop and job.first in targets:
             assert job.first is not None
             group, servers = find_group(job.first), self._kernel.sockets.servers.values()
             others = [each for each in targets if find_group(each) == group or each in servers]
@@ -310,6 +310,11 @@ class Control:
         own.cut, own.rejects = frozenset((a, b) for a, b in links), rejects
         self._kernel.sockets.connections.notice_cut()
         return stopped
+
+    def move(self, name: str, address: str) -> list[str]:
+        """Gives a node a new address. Returns the names of all machines, whose files still have the old one."""
+        self._nodes[name].address = address
+        return [*self._nodes]
 
     def cut_off_clients(self, names: list[str]) -> None:
         self._kernel.sockets.links.cut_for_clients = frozenset(product((CONTROLLER, CLIENTS), names))

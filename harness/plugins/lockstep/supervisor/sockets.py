@@ -236,6 +236,8 @@ class Sockets:
         try:
             if attempt == SYN_ATTEMPTS or poller.poll(0):  # the program may have given up
                 raise TimeoutError(errno.ETIMEDOUT, "")
+            if target.address != there.address and not target.is_loopback:  # the node has moved meanwhile
+                raise ConnectionRefusedError(errno.EHOSTUNREACH, "")
             if links.is_rejecting(client.node, there):
                 links.stopped += 1
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "")

@@ -70,6 +70,9 @@ class Firewall(Mechanism):
             await self._create_chain(node)
             await self._renew()
 
+    async def follow_addresses(self) -> None:
+        await self._renew()
+
     async def _create_chain(self, node: RunningNode) -> None:
         self._tables[node.name] = tables((await node.remote.run(self.probe)).output)
 

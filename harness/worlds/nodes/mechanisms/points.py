@@ -123,6 +123,8 @@ class Points(Mechanism):
         if restarts:
             await node.kill()
             await node.launch()
+            if node.start_order and not await node.start_order.await_launch(node):
+                raise Unsupported(f"{node.name} cannot start, because a service that it depends on is down")
         await self._start_agent(node)
         await self._ask(node, "attach", roots=node.pids, directory=node.program.directory)
 

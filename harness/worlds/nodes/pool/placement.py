@@ -43,6 +43,7 @@ def find_obstacle(test: Test) -> str:
     is_importable = found is client and client.__module__ != "__main__" and hasattr(module, "__file__")
     obstacles = {
         "the run has faults on clients": "client" in test.families,
+        "nodes get new addresses": "new-address" in test.needed_families,
         "the run has --hold": test.hold_seconds > 0,
         f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
         "another process cannot import the client": not is_importable,

@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.alone]
 
 RUN = [sys.executable, "-P", "-m", "sunder", "run", "--world", "docker", "--nodes", "3", "--spares", "1"]
 FAULTS = [
-    family for family in FAMILIES if family != "client"
+    family for family in FAMILIES if family not in ("client", "new-address")
 ]  # the built-in store's clients have no processes
 RUN += ["--nemesis", ",".join(FAULTS), "--nemesis-interval", "500ms", "--rate", "50"]
 RUN += ["--time", "3s", "--recovery-time", "2s"]

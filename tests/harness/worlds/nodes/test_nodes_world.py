@@ -86,6 +86,7 @@ class FakeNode:
         self.remote = SimpleNamespace(close=lambda: None)
         self.problem: NodeProblem | None = None
         self.noticed = 0
+        self.is_held_back = False
         self.starting = asyncio.Event()
         self.started = asyncio.Event()
         self.started.set()

@@ -409,7 +409,7 @@ async def test_a_skew_changes_only_the_wall_clock_of_its_node(w: SimWorld) -> No
 
 def test_every_family_but_point_has_a_mechanism_and_an_unknown_one_a_remedy() -> None:
     w = world()
-    assert [family for family in FAMILIES if not w.support(family).mechanism] == ["point"]
+    assert [family for family in FAMILIES if not w.support(family).mechanism] == ["new-address", "point"]
     assert "--world docker" in w.support("point").remedy
     assert not w.support("earthquake").mechanism
     assert "partition" in w.support("earthquake").remedy

@@ -1,0 +1,64 @@
+"""Finds the anomalies that sunder may have caused, by stopping or starting a node in a way that the user did not ask for.
+
+A departure explains a crash of its own node until this node has served again. A kill also explains later damage to the
+data, unless the user has asked for kills anyway. What is explained stays open, so a departure never makes a run valid.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from sunder.checkers.health.logs import last_fault
+from sunder.checkers.observations import list_exits
+from sunder.checkers.verdict import Anomaly, Checker
+from sunder.history.alarms import DEPARTURE, Departure
+from sunder.history.cluster_state import read_state
+from sunder.history.history import NEVER, History, Operation
+
+KILLS = frozenset(("kill", "power", "new-address"))
+
+
+class Doubt(NamedTuple):
+    """What one departure puts in doubt."""
+
+    departure: Departure
+    damaged_from: int
+    """The event from which on data may be damaged."""
+    faults: frozenset[int]
+    """The last fault before each exit that the departure explains. Crashes and alarms have it as their context."""
+
+    def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
+        if checker.finds in ("crash", "alarm"):
+            is_own = anomaly.obligation.partition(":")[2] == self.departure.node
+            return is_own and not self.faults.isdisjoint(anomaly.context)
+        return max(anomaly.proof, default=NEVER) > self.damaged_from
+
+
+def list_doubts(history: History) -> Iterator[Doubt]:
+    for look in history.select_observations(DEPARTURE):
+        with suppress(msgspec.ValidationError):  # a malformed departure explains nothing
+            departure = msgspec.convert(look.value, Departure)
+            if departure.has_killed and KILLS.intersection(history.header.families):
+                yield Doubt(departure, NEVER, frozenset())
+                continue
+            end_ns = _find_return_ns(history, look, departure.node)
+            faults = frozenset(
+                fault.index
+                for each in list_exits(history)
+                if each.node == departure.node and not each.cause
+                if look.end_ns <= each.at_ns and each.running_ns <= end_ns
+                for fault, _ in last_fault(history, each.at_ns)
+            )
+            # An operation that has begun during the stop may get its answer after the kill.
+            stops = [op.index for op in history.nemesis if op.f == "stop" and op.index < look.index]
+            yield Doubt(departure, stops[-1] if stops and departure.has_killed else NEVER, faults)
+
+
+def _find_return_ns(history: History, departure: Operation, node: str) -> int:
+    for look in history.select_observations("cluster-state"):
+        state = read_state(look.value) if look.index > departure.index else None
+        if state is not None and node not in (*state.processes, *state.silent):
+            return look.end_ns
+    return NEVER
