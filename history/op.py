@@ -62,6 +62,12 @@ NO_CONNECTION = "no connection"
 UNCHANGED = "changed nothing"
 """The last words of the error of a failed operation, if the method of a user's client has returned False."""
 
+UNREADABLE = "the client could not read the answer"
+"""The last words of an error, if the client's own code has stumbled over what the database returned."""
+
+CLIENT_KILLED, CLIENT_EXITED = "the client was killed", "the client has exited"
+"""Words in the error of an operation whose client has lost its process: by a fault, or by itself."""
+
 FAILURE = "harness-error"
 """The name of an event for an error of sunder. Its value says whether the error ended the run early."""
 
@@ -164,6 +170,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The checkers that the user has named. If there are any, no other checker measures anything."""
     windows: bool | msgspec.UnsetType = msgspec.UNSET
     """True if each generation of keys is judged alone (workloads/keys.py)."""
+    keeps_books: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if every failed operation must be accounted for. Older histories lack this, and keep their verdicts."""
 
     @property
     def watched(self) -> tuple[str, ...]:

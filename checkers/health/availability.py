@@ -13,12 +13,14 @@ from operator import attrgetter
 from typing import Any, cast
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
+from sunder.checkers.health import errors, recovery
 from sunder.checkers.health.faults import explain_lateness, family_of, find_strike
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
+    Proof,
     Step,
     Verdict,
     anomaly,
@@ -29,7 +31,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SETTLE, is_auditor
+from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SETTLE, Header, is_auditor
 
 NO_PHASE = "run"
 """The phase of all events that come before the first named phase."""
@@ -74,16 +76,23 @@ class Availability(Checker):
     claim = "every key can be read once the faults are over"
     subject = "run"
     guarantee = bool | LoadGuarantee
-    kinds = {"availability": claim, "load": "enough operations succeed, during the faults and after them"}
+    kinds = {
+        "availability": claim,
+        "load": "enough operations succeed, during the faults and after them",
+        errors.OBLIGATION: "every failed operation is judged, or explained by a fault",
+    }
     finds = "outage"
     needs_recovery = True
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return [cls.name, errors.OBLIGATION] if header.keeps_books else [cls.name]
 
     def check(self, history: History) -> Verdict:
         opened = sorted((index, name) for name, index in history.phases.items())
         starts, names = [index for index, _ in opened], [NO_PHASE, *(name for _, name in opened)]
         windows = fault_windows(history)
-        begins = [begin for begin, _ in windows]
-        heal = history.phases.get("heal", NEVER)
+        begins, heal = [begin for begin, _ in windows], history.phases.get("heal", NEVER)
         phases, nodes, under_faults, after_heal = (defaultdict[str, Counter[str]](Counter) for _ in range(4))
         final: defaultdict[Any, list[Operation]] = defaultdict(list)
         worked: Operation | None = None
@@ -123,20 +132,7 @@ class Availability(Checker):
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
-        is_in_rounds = _is_proved_by_rounds(history, windows)
-        little = (
-            untested
-            or _ended_early(history)
-            or _struck_too_late(history)
-            or _too_little(
-                by_phase, {} if is_in_rounds else during, after, faults=bool(windows) and not is_in_rounds
-            )
-            or (_never_works(history) if is_in_rounds else "")
-            or _stopped_working(history)
-            or _unread(history, served)
-            or _unchosen(history)
-            or _read_too_late(history)
-        )
+        little = untested or _explain_little_load(history, windows, served, by_phase, during, after)
         why = _explain_failed_start(history, absent)
         unknown = untested or "".join(
             f"{', '.join(late)} did not serve clients again after the last fault ({reason}){why}"
@@ -146,19 +142,9 @@ class Availability(Checker):
         anomalies = (
             [_unavailable(tries[0].key, tries, worked, why) for tries in unavailable] if worked else []
         )
-        not_judged = [
-            f"the data of {node}, which did not serve clients again after the last fault" for node in absent
-        ]
-        not_judged += [
-            f"the data of {node}, which answered clients before, but none of the final reads"
-            for node in _silent(final)
-            if nodes[node]["ok"] and node not in late
-        ]
-        not_judged += _name_refusing_nodes(history)
-        not_judged += [
-            f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)
-        ]
-        evidence = {
+        silent = [node for node in _silent(final) if nodes[node]["ok"] and node not in late]
+        not_judged = _list_unjudged(history, absent, silent)
+        evidence: dict[str, Any] = {
             "ok": sum(each["ok"] for each in by_phase.values()),
             "sent": phases["safety"].total(),
             "phases": by_phase,
@@ -169,27 +155,55 @@ class Availability(Checker):
             "after_heal": after,
             **cap_list("unavailable", [str(tries[0].key) for tries in unavailable]),
         }
-        succeeded = f"{evidence['ok']:,} operations succeeded"
-        if windows:
-            succeeded += f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
-        readable = f"all {len(final):,} keys were read after the heal"
+        in_faults = f", {sum(each['ok'] for each in during.values()):,} of them while a fault was active"
+        succeeded = f"{evidence['ok']:,} operations succeeded{in_faults * bool(windows)}"
+        scope = Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations")
         proofs = [
-            mark_unmet("load", little)
-            if little
-            else mark_met(
-                "load",
-                succeeded,
-                Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations"),
-            ),
-            mark_unmet(self.name, unknown)
-            if unknown
-            else mark_met(
-                self.name,
-                readable,
-                Scope.of((op for tries in final.values() for op in tries if op.type == "ok"), "reads"),
-            ),
+            mark_unmet("load", little) if little else mark_met("load", succeeded, scope),
+            mark_unmet(self.name, unknown) if unknown else _prove_readable(final),
         ]
+        if history.header.keeps_books:
+            ledger = errors.Ledger(history)
+            proofs.append(ledger.prove(scope))
+            evidence |= {"failed": ledger.sum_accounts(), "errors": ledger.list_frequent()}
+            anomalies = anomalies or recovery.find_lasting_failures(history)
         return conclude(history, self, anomalies, evidence=evidence, not_judged=not_judged, proofs=proofs)
+
+
+def _prove_readable(final: Mapping[Any, list[Operation]]) -> Proof:
+    reads = Scope.of((op for tries in final.values() for op in tries if op.type == "ok"), "reads")
+    return mark_met(Availability.name, f"all {len(final):,} keys were read after the heal", reads)
+
+
+def _explain_little_load(
+    history: History, windows: list[tuple[int, int]], served: Mapping[str, list[Operation]], *shares: Shares
+) -> str:
+    """Says why the run has tested too little, or returns "". The `shares` are those of `_too_little`."""
+    is_in_rounds, (by_phase, during, after) = _is_proved_by_rounds(history, windows), shares
+    return (
+        _ended_early(history)
+        or _struck_too_late(history)
+        or _too_little(
+            by_phase, {} if is_in_rounds else during, after, faults=bool(windows) and not is_in_rounds
+        )
+        or (_never_works(history) if is_in_rounds else "")
+        or _stopped_working(history)
+        or _unread(history, served)
+        or _unchosen(history)
+        or _read_too_late(history)
+    )
+
+
+def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
+    return [
+        *(f"the data of {node}, which did not serve clients again after the last fault" for node in absent),
+        *(
+            f"the data of {node}, which answered clients before, but none of the final reads"
+            for node in silent
+        ),
+        *_name_refusing_nodes(history),
+        *(f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)),
+    ]
 
 
 def _name_refusing_nodes(history: History) -> list[str]:

@@ -53,6 +53,8 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """The nodes that named another node as their leader."""
     unanswered: bool = False
     """Whether no marker could be written because no node answered."""
+    waited_seconds: float = 0
+    """How long the harness has tried in vain, if the nodes do less at the end than before the faults."""
 
     def problem(self) -> str:
         """Says why the cluster has not formed. Returns "" if nothing shows this."""
@@ -143,6 +145,12 @@ def serving(history: History) -> tuple[str, ...]:
             if {*msgspec.convert(op.value, Formed).saw} == {*history.header.serving}:
                 return history.header.serving
     return ()
+
+
+def has_equal_nodes(history: History) -> bool:
+    """Whether every node served reads and writes before the first fault."""
+    first = history.select_observations(Formation.name)[:1]
+    return bool(serving(history)) and not msgspec.convert(first[0].value, Formed).read_only
 
 
 def _proof(history: History) -> Proof:

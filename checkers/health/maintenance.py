@@ -10,7 +10,7 @@ import msgspec
 
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet
-from sunder.history.history import History
+from sunder.history.history import History, Operation
 from sunder.history.op import MAINTENANCE, NEMESIS
 
 OBLIGATION = f"fault:{MAINTENANCE}"
@@ -45,14 +45,18 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True):
         return not (self.error or self.was_idle)
 
 
+def list_attempts(history: History) -> list[tuple[Operation, Attempt]]:
+    """Returns all attempts with their observations. Raises Undecidable if one of them is damaged."""
+    try:
+        return [(op, msgspec.convert(op.value, Attempt)) for op in history.select_observations(MAINTENANCE)]
+    except msgspec.ValidationError as problem:
+        raise Undecidable(f"an observation `{MAINTENANCE}` is malformed: {problem}") from None
+
+
 def group_attempts(history: History) -> dict[str, list[Attempt]]:
-    """Returns the attempts of each operation. Raises Undecidable if one of them is damaged."""
+    """Returns the attempts of each operation."""
     found = defaultdict[str, list[Attempt]](list)
-    for op in history.select_observations(MAINTENANCE):
-        try:
-            attempt = msgspec.convert(op.value, Attempt)
-        except msgspec.ValidationError as problem:
-            raise Undecidable(f"an observation `{MAINTENANCE}` is malformed: {problem}") from None
+    for _, attempt in list_attempts(history):
         found[attempt.operation].append(attempt)
     return dict(sorted(found.items()))
 

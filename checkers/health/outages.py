@@ -38,7 +38,7 @@ from sunder.checkers.verdict import (
     get_guarantee_options,
 )
 from sunder.history.history import History, Operation
-from sunder.history.op import Header, is_auditor
+from sunder.history.op import is_auditor
 
 OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
@@ -120,15 +120,11 @@ class Outage(msgspec.Struct, frozen=True):
 
 class Outages(Checker):
     name = "outages"
-    claim = "clients are served again soon after each fault"
+    claim = "clients never wait for service longer than the limit"
     subject = "run"
     guarantee = Literal[False] | OutageGuarantee
     finds = "outage"
     needs_recovery = True
-
-    @classmethod
-    def list_obligations(cls, header: Header) -> list[str]:
-        return [cls.name] if header.families else []  # only the time after a fault is limited
 
     @classmethod
     def notices(cls, history: History) -> bool:
@@ -141,6 +137,7 @@ class Outages(Checker):
         operations = [*_list_requests(history)]
         complete = list(_outages(history, operations, shortest_ns))
         longest = _longest(faults, complete, shortest_ns)
+        every = [*complete]
         for only, asked in _kinds(operations).items():
             kind_ns = max(shortest_ns, KIND_GAP * _mean_gap_ns(history, asked))
             # A kind that fails even without faults may also fail between two outages by chance.
@@ -152,6 +149,7 @@ class Outages(Checker):
                 # until an operation of each kind has succeeded.
                 if outage.ns - excused([0, *map(outage.common_ns, complete)]) >= kind_ns
             ]
+            every += partial
             longest = [
                 max(filter(None, both), key=lambda outage: outage.ns, default=None)
                 for both in zip(longest, _longest(faults, partial, kind_ns), strict=True)
@@ -188,10 +186,15 @@ class Outages(Checker):
             and outage.ns > allowed * 1e9
             and not any(begin < outage.end_ns and outage.begin_ns < end for begin, end in hindered)
         ]
-        undecided = "" if faults else "no fault took effect, so there was nothing to measure"
+        if allowed is not None:  # the limit also holds before the first fault, and without any
+            first_ns = faults[0].op.invoke.time if faults else sys.maxsize
+            early = [each for each in every if min(each.end_ns, first_ns) - each.begin_ns > allowed * 1e9]
+            anomalies[:0] = [_too_long(None, each, allowed) for each in early]
+        judged = allowed is not None
+        has_measured = faults or (judged and not history.header.families)
+        undecided = "" if has_measured else "no fault took effect, so there was nothing to measure"
         if faults and allowed is not None and not history.header.simulated:
             undecided = _explain_unmeasured_outage(history, operations, faults, allowed)
-        judged = allowed is not None and bool(history.header.families)
         scope = Scope.of(operations).counting(sum(map(history.weigh, operations)), "operations")
         return conclude(history, self, anomalies, undecided, evidence=evidence, judged=judged, scope=scope)
 
@@ -407,14 +410,13 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
     ]
 
 
-def _too_long(fault: Fault, outage: Outage, allowed: float) -> Anomaly:
+def _too_long(fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
-    message = f"Outage: {what} for {outage.ns / 1e9:.3g} s after {fault}{back}; the limit is {allowed:g} s"
-    steps: list[Step] = [
-        (fault.op, "the last fault before the outage"),
-        (outage.before, "the last operation that succeeded before the outage"),
-    ]
+    when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, without a fault"
+    message = f"Outage: {what} for {outage.ns / 1e9:.3g} s {when}{back}; the limit is {allowed:g} s"
+    steps: list[Step] = [(fault.op, "the last fault before the outage")] if fault else []
+    steps.append((outage.before, "the last operation that succeeded before the outage"))
     slowest: dict[str | None, Operation] = {}
     for op in sorted(outage.waiting, key=lambda op: op.invoke.time - op.end_ns):
         slowest.setdefault(op.node, op)

@@ -43,6 +43,9 @@ QUANTILE = 0.99
 OPERATIONS_MIN = 100
 """The number of successful operations from which a node has a 99th percentile."""
 
+SLOW_MIN = 5
+"""A node with fewer successes exceeds the limit if this many of them do."""
+
 Amount = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
 
@@ -147,7 +150,7 @@ class Resources(Checker):
         for name, limit in limits.items():
             if name == "latency":
                 found += _slow_nodes(history, limit)
-                proofs.append(_prove_latency(history))
+                proofs.append(_prove_latency(history, limit))
             else:
                 firsts = (next(_excesses(own, name, limit), None) for own in samples.values())
                 found += filter(None, firsts)
@@ -215,30 +218,41 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
 
 
 def _percentiles(history: History) -> dict[str | None, int]:
-    """Returns the 99th percentile of the latency in nanoseconds, for each node that has served enough operations."""
+    """Returns the 99th percentile of each node's latency, in nanoseconds.
+
+    A slow node serves few operations. Its percentile is then a lower bound: the latency that SLOW_MIN of them reach.
+    """
     tallies = {node: history.timeline.tally([node]) for node in history.timeline.nodes}
     return {
-        node: each.latency_ns(QUANTILE) or 0 for node, each in tallies.items() if each.ok >= OPERATIONS_MIN
+        node: each.latency_ns(QUANTILE if each.ok >= OPERATIONS_MIN else 1 - (SLOW_MIN - 0.5) / each.ok) or 0
+        for node, each in tallies.items()
+        if each.ok >= SLOW_MIN
     }
 
 
-def _prove_latency(history: History) -> Proof:
-    if not (percentiles := history.once(_percentiles)):
-        return mark_unmet(
-            "limit:latency", f"no node has served {OPERATIONS_MIN} operations: raise --time or --rate"
-        )
+def _prove_latency(history: History, limit_ns: int) -> Proof:
+    name, text, timeline = "limit:latency", RESOURCES["latency"].text, history.timeline
+    tallies = {node: timeline.tally([node]) for node in timeline.nodes}
+    if all(each.ok < OPERATIONS_MIN for each in tallies.values()):
+        return mark_unmet(name, f"no node has served {OPERATIONS_MIN} operations: raise --time or --rate")
+    percentiles = {node: each.latency_ns(QUANTILE) or 0 for node, each in tallies.items()}
+    for node, each in tallies.items():
+        if each.ok < OPERATIONS_MIN and (percentiles[node] > limit_ns or (each.info and not each.ok)):
+            slow = f"one took {text(percentiles[node])}" if each.ok else f"{each.info:,} got no answer"
+            return mark_unmet(
+                name,
+                f"only {each.ok} operations succeeded through {node}, and {slow}: raise --time or --rate",
+            )
     top = max(percentiles, key=percentiles.__getitem__)
-    highest = RESOURCES["latency"].text(percentiles[top])
+    scope = Scope.of_answers(history).counting(timeline.tally().ok, "operations")
     return mark_met(
-        "limit:latency",
-        f"the highest 99th percentile is {highest}, through {top or 'any node'}",
-        Scope.of_answers(history).counting(history.timeline.tally().ok, "operations"),
+        name, f"the highest 99th percentile is {text(percentiles[top])}, through {top or 'any node'}", scope
     )
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:
     text = RESOURCES["latency"].text
-    for node, percentile_ns in history.once(_percentiles).items():
+    for node, percentile_ns in _percentiles(history).items():
         if percentile_ns > limit_ns:
             message = (
                 f"Limit exceeded: the slowest 1 % of the operations through {node or 'any node'} took "

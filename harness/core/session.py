@@ -273,6 +273,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         families=tuple(supports),
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=dict(test.config),
+        keeps_books=True,
         waived=dict(Checks.of(test.database).waived),
     )
     return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)

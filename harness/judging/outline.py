@@ -9,6 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
+from sunder.checkers.health.errors import error_of, generalize
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX, kind_of
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
@@ -36,6 +37,9 @@ FREQUENT_MAX = 4_000
 """An inspector makes these observations several times a second. Before the heal, only the latest events are kept."""
 
 ERRORS_MAX = 10
+
+OUTCOMES_MAX = 200
+"""Failures with different errors are kept apart, until this many operations stand for others."""
 
 
 class _Service:
@@ -99,8 +103,10 @@ class Outline:
         self._kept: dict[int, Operation] = {}
         self._nested: list[Op] = []
         self._weights: dict[int, int] = {}
-        self._standing: dict[tuple[str, str | None, str], int] = {}
+        self._standing: dict[tuple[Any, ...], int] = {}
         """The operation that now stands for each kind, node and outcome."""
+        self._served: dict[tuple[Any, str], Operation] = {}
+        """The last success of each client and kind. Only a fault after it explains a failure."""
         self._since_index = self._until_ns = self._faults = self._wanted = self._errors = 0
         self._services = defaultdict[str, _Service](lambda: _Service(self._limit_ns))
         self._timeline = Timeline()
@@ -135,12 +141,21 @@ class Outline:
             if now_ns >= self._until_ns:
                 standing.clear()
                 self._until_ns = now_ns + SAMPLE_NS
+            client = process % self._clients if isinstance(process, int) else process
+            outcome, served = done.type, None
+            if outcome == "ok":
+                self._served[client, kind] = op
+            else:
+                served = self._served.get((client, kind))
+                error = generalize(error_of(op)) if len(standing) < OUTCOMES_MAX else ""
+                outcome = outcome, error, served and served.index > self._since_index
             if (
                 index < self._since_index
                 or process.__class__ is not int
-                or (first := standing.setdefault((kind, invoke.node, done.type), index)) == index
+                or (first := standing.setdefault((kind, invoke.node, outcome), index)) == index
             ):
                 kept[index], weights[index] = op, 1
+                kept |= {served.index: served} if served else {}
             else:
                 weights[first] += 1
             own = services[kind]
@@ -150,7 +165,6 @@ class Outline:
                 overall.succeed(op, now_ns, kept)
                 own.succeed(op, now_ns, kept)
                 continue
-            client = process % self._clients if isinstance(process, int) else process
             overall.wait(op, now_ns, client)
             own.wait(op, now_ns, client)
             if "harness_error" in done.meta and self._errors < ERRORS_MAX:

@@ -2,13 +2,20 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from textwrap import shorten
+from typing import Any
 
+from sunder.checkers.health.errors import JUDGED, OPEN
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
-from sunder.checkers.verdict import Verdict
+from sunder.checkers.verdict import Verdict, readable
+from sunder.history.controls import list_controls
 from sunder.history.durations import duration_seconds
-from sunder.history.history import History, Malformed, Operation
+from sunder.history.history import History, Malformed, Operation, TooLarge
 from sunder.history.op import SETTLE, SHARED_PROCESS
+
+ERROR_MAX = 50
 
 
 def list_unproved(
@@ -47,6 +54,30 @@ def in_words(history: History, obligations: Sequence[Obligation], verdicts: Sequ
         return "; ".join(filter(None, (met, _faults(history), _load(history, verdicts))))
     except Malformed:
         return met
+
+
+def describe_controls(history: History) -> str:
+    """Says which sensors have passed a positive control before the load."""
+    with suppress(Malformed, TooLarge):
+        if passed := list_controls(history):
+            return f"passed for {', '.join(passed)}"
+    return "none; the verdict trusts that the history shows what happened"
+
+
+def describe_errors(verdicts: Sequence[Verdict], *, is_brief: bool) -> str:
+    """Says how many operations failed, and names the most frequent errors. Returns "" if none failed."""
+    evidence = next((v.evidence for v in verdicts if v.checker == "availability"), dict[str, Any]())
+    if not (sums := Counter[str](evidence.get("failed"))):
+        return ""
+    errors = Counter[str]()
+    for each in evidence["errors"]:
+        error = readable(each["error"])
+        errors[shorten(error, ERROR_MAX, placeholder=" ...") if is_brief else f"{each['f']}: {error}"] += (
+            each["count"]
+        )
+    explained = sums.total() - sums[JUDGED] - sums[OPEN]
+    frequent = "; ".join(f"{error} ({count:,})" for error, count in errors.most_common(2))
+    return f"{sums[JUDGED]:,} judged, {explained:,} explained, {sums[OPEN]:,} open; most often: {frequent}"
 
 
 def _faults(history: History) -> str:

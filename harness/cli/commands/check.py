@@ -24,7 +24,7 @@ from sunder.harness.judging.histories import GUESS, SUNDER, FormatOptions, check
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.sources import histories_within
-from sunder.harness.results import output
+from sunder.harness.results import coverage, output
 from sunder.harness.results.explanation import explain_worst
 from sunder.history.limits import short
 
@@ -145,6 +145,7 @@ def _show(
         screen.prose(f"    {verdict.checker:20} {verdict.valid}{measured}  {reason}".rstrip())
         if summary := verdict.evidence.get("summary"):
             screen.prose(f"    {'':20} {summary}")
+    screen.prose(f"    {'controls':20} {coverage.describe_controls(result.history)}")
     for text in explain_worst(result.checks, result.history, message, result.obligations):
         screen.prose(f"    {text}")
     return exits.OF[result.verdict]

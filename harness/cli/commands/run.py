@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections import Counter
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -41,7 +40,6 @@ from sunder.harness.results.recording import Recording
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.running import Interrupted, run_in_folder
 from sunder.harness.results.wording import count
-from sunder.history.history import History
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast vary preset mutant",
@@ -272,11 +270,11 @@ def print_result(recording: Recording, result: Result, *, as_json: bool) -> None
         screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
     print_verdict(result)
-    if result.verdict is Valid.UNKNOWN:
-        for error in common_errors(history):
-            screen.prose(f"    error: {error}")
     if tested := coverage.in_words(history, result.obligations, result.checks):
         screen.prose(f"tested   {tested}")
+        screen.prose(f"controls {coverage.describe_controls(history)}")
+    if failed := coverage.describe_errors(result.checks, is_brief=result.verdict is not Valid.UNKNOWN):
+        screen.prose(f"errors   {failed}")
     counted = tally.make_tally(result.checks)
     for word, said in (
         ("writes", tally.describe_writes(counted)),
@@ -331,21 +329,6 @@ def print_verdict(result: Result) -> None:
     screen.prose(screen.headline(result.verdict, result.message))
     for text in explain_worst(result.checks, result.history, result.message, result.obligations):
         screen.prose(f"    {text}")
-
-
-def common_errors(history: History) -> list[str]:
-    """Returns the two most common errors of the clients, each with its operation and count.
-
-    >>> from sunder.history.text import parse
-    >>> common_errors(parse("0 invoke get key=x\\n0 fail get key=x error=refused"))
-    ['get: refused (once)']
-    """
-    errors = Counter(
-        f"{op.f}: {op.error}" for op in history.events if op.type in ("fail", "info") and op.error
-    )
-    return [
-        f"{error} ({'once' if count == 1 else f'{count:,} times'})" for error, count in errors.most_common(2)
-    ]
 
 
 def show_plan(settings: Settings) -> int:

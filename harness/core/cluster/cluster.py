@@ -25,7 +25,7 @@ from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.database import Database
 from sunder.harness.core.parts import Deployment, Releases, Replication
 from sunder.harness.core.test import Test
-from sunder.harness.core.world import NodeControl, RunningWorld
+from sunder.harness.core.world import NodeControl, RunningWorld, Use
 from sunder.history.op import READER
 from sunder.workloads import find_workload
 from sunder.workloads.connection import Definite, Indefinite
@@ -192,11 +192,11 @@ class Cluster:
         return connect(number=first + number, watcher=watcher)
 
     def connection_to(
-        self, choose: Callable[[Node | None], Node | None], workload: str = ""
+        self, choose: Callable[[Node | None], Node | None], workload: str = "", use: Use = "hooks"
     ) -> DriverConnection:
         """Returns a connection for sunder's own requests, which are not in the history."""
         connect = partial(self.world.transport, client=OPERATOR)
-        client = self.world.host(self.client, "hooks")
+        client = self.world.host(self.client, use)
         return DriverConnection(client, choose, connect, workload=workload, suffix=self.suffix)
 
     @property

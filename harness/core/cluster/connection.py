@@ -25,10 +25,11 @@ from sunder.harness.core.cluster.answers import (
     check_modelled_answer,
     has_text_for_number,
 )
+from sunder.harness.core.cluster.slips import SLIPS, describe_slip
 from sunder.harness.core.cluster.streams import Watcher
 from sunder.harness.core.properties import Property, Violated
 from sunder.harness.core.transport import Transport
-from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED
+from sunder.history.op import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
 from sunder.workloads import find_workload
 from sunder.workloads.connection import METHODS, Compacted, Definite, Delivery, Indefinite, Siblings, Value
 
@@ -39,10 +40,6 @@ CLOSE_S = 1.0
 
 COMPACTIONS_MAX = 3
 """How often one watch starts again at a later position, because the database has discarded older changes."""
-
-
-SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
-"""What Python raises if code gets data that it does not expect."""
 
 
 class _NoAnswer(Exception):
@@ -139,7 +136,7 @@ class DriverConnection:
                 raise Violated(str(cause)) from None
             self._check_code(name, problem)
             if isinstance(cause, SLIPS) and _is_own_line(cause, self._kind):
-                raise Unreadable(str(problem)) from cause
+                raise Unreadable(describe(cause)) from cause
             raise
         return about.read(name, answer)
 
@@ -276,7 +273,7 @@ class DriverConnection:
             if has_text_for_number(method, returned, self._workload):
                 raise Indefinite(f"{GARBLED}{problem.shown}") from None
             if method != "read" or self._workload.content.type is int:
-                raise Indefinite(str(problem).partition(": change")[0]) from None
+                raise Indefinite(f"{str(problem).partition(': change')[0]}; {UNREADABLE}") from None
             return problem.shown  # no client has written this text, so the checkers will report it
         if isinstance(answer, Siblings) and not self._contexts:
             raise UsageError(
@@ -309,7 +306,7 @@ class DriverConnection:
             raise Definite(describe(problem)) from None
         except client.indefinite as problem:
             self.close()
-            raise Indefinite(describe(problem)) from problem
+            raise Indefinite(describe_slip(problem, self._kind, method) or describe(problem)) from problem
         except BaseException:
             self.close()
             raise

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from sunder.harness.core.cluster.direct import DirectClient
+from sunder.harness.core.world import Use
 from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.workloads import WORKLOADS
@@ -38,10 +39,12 @@ def list_markings(cluster: Cluster) -> Iterator[Marking]:
 class Marker:
     """A new key. Its operations return their completions. Call `close` after them."""
 
-    def __init__(self, cluster: Cluster, marking: Marking) -> None:
+    def __init__(self, cluster: Cluster, marking: Marking, use: Use = "hooks", key: str = "") -> None:
+        """`use` says where its clients run. With a `key`, they use that of another marker."""
         # The key looks like those of the workloads, because some clients turn `k7` into the number 7.
-        self.key = f"k{FIRST + next(cluster.marker_numbers)}"
+        self.key = key or f"k{FIRST + next(cluster.marker_numbers)}"
         self._cluster, self._marking = cluster, marking
+        self._use: Use = use
         self._clients: dict[str, DirectClient] = {}
 
     async def write(self, node: str, turn: int = 1) -> Op:
@@ -63,7 +66,9 @@ class Marker:
     async def _perform(self, node: str, ask: Ask) -> Op:
         cluster = self._cluster
         if node not in self._clients:
-            connect = partial(cluster.connection_to, lambda _: cluster.node(node), self._marking.workload)
+            connect = partial(
+                cluster.connection_to, lambda _: cluster.node(node), self._marking.workload, self._use
+            )
             self._clients[node] = DirectClient(connect)
         return await self._clients[node].perform(ask)
 

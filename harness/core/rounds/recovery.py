@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
-from itertools import count, islice
+from itertools import count
 
 import msgspec
 
@@ -18,6 +18,7 @@ from sunder.harness.core.session import Session
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import sequence, skip_operations
 from sunder.history.journal import read_journal
+from sunder.history.op import UNCHANGED
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000
@@ -33,6 +34,7 @@ NEW_KEY_FIRST = 1_000_000_000
 """The number of the first operation on the new key. It is so high that all written values are new."""
 
 NEW_KEY_OPERATIONS_MAX = 60
+"""After this many operations, clients go on only while a kind of operation fails with an error."""
 
 RETIRED_KEYS_MAX = 600
 """This many retired keys are compared too, if the run no longer knows all of them."""
@@ -129,17 +131,20 @@ async def _use_new_key(session: Session) -> str:
     if generator is None:
         return ""
     new_key, missing, names = "", {*workload.operations}, map(LATE.format, count(1))
-    end_ns = world.now_ns() + max(session.test.recovery_ns, world.restart_ns)
+    failing = set[str]()
+    end_ns = world.now_ns() + max(session.test.recovery_ns + RECOVERY_NS_MIN, world.restart_ns)
     invokers = partial(session.invoker, options=options)
     with closing(session.open_client(lambda: next(names), world.nodes, invokers=invokers)) as client:
         # Each attempt takes the next operation, because a write without an answer must not be repeated.
-        for ask in islice(sequence(generator, session.draw), NEW_KEY_OPERATIONS_MAX):
-            if not missing or not isinstance(ask.key, str) or world.now_ns() > end_ns:
+        for number, ask in enumerate(sequence(generator, session.draw)):
+            wanted = missing if number < NEW_KEY_OPERATIONS_MAX else missing & failing
+            if not wanted or not isinstance(ask.key, str) or world.now_ns() > end_ns:
                 break
             new_key = NEW_KEY.format(ask.key)
             done = await client.perform(msgspec.structs.replace(ask, key=new_key))
             if done.type == "ok":
                 missing.discard(done.f)
             else:
+                (failing.discard if (done.error or "").endswith(UNCHANGED) else failing.add)(done.f)
                 await world.sleep(RETRY_NS)
     return new_key

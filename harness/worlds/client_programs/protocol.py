@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any, Literal, TypeVar
@@ -12,7 +11,7 @@ import msgspec
 from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.client import Client, Node
-from sunder.harness.worlds.nodes.client_processes import KILLED, Process
+from sunder.harness.worlds.nodes.client_processes import Process
 from sunder.workloads.connection import Compacted, Definite, Position, Siblings
 
 T = TypeVar("T")
@@ -168,8 +167,7 @@ class Conversation(Process):
     def _read_line(self) -> bytes:
         line = self._answers.readline()
         if not line.endswith(b"\n"):
-            is_killed = self.last_signal == signal.SIGKILL
-            raise ConnectionError(KILLED if is_killed else f"the client has exited: see {LOG}")
+            raise self.explain_end(f": see {LOG}")
         return line
 
     def kill(self) -> None:

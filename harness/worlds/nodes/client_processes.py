@@ -23,13 +23,12 @@ from sunder.harness.common import limits
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.client import Client, Node
 from sunder.harness.core.world import Use
+from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED
 from sunder.nemeses.client import ClientFault, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 
 SIGNAL_S = 1.0
 """The maximum time until a signal has an effect."""
-
-KILLED = "the client was killed"
 
 
 class Process:
@@ -44,6 +43,10 @@ class Process:
     def call(self, client: Client, method: str, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
         """Calls a method of the client, and waits for the answer. Raises ConnectionError if the process is gone."""
         raise NotImplementedError
+
+    def explain_end(self, hint: str = "") -> ConnectionError:
+        """Returns the error for a call that finds the process gone. `hint` helps if no fault has killed it."""
+        return ConnectionError(CLIENT_KILLED if self.last_signal == signal.SIGKILL else CLIENT_EXITED + hint)
 
     def end(self) -> None:
         """Frees everything that belongs to the process. No call may be running."""

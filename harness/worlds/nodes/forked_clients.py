@@ -33,9 +33,9 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
 from sunder.harness.core.client import Client, Node, describe
 from sunder.harness.core.cluster.connection import hide_messages
+from sunder.harness.core.cluster.slips import Slip, describe_slip
 from sunder.harness.worlds.nodes import names
 from sunder.harness.worlds.nodes.client_processes import (
-    KILLED,
     ClientProcesses,
     Launcher,
     Process,
@@ -132,8 +132,8 @@ class _Copy(Process):
         try:
             answer, *problem = self._pipe.recv()
         except (OSError, EOFError):
-            raise ConnectionError(KILLED) from None
-        if isinstance(answer, Definite | Indefinite):
+            raise self.explain_end() from None
+        if isinstance(answer, Definite | Indefinite | Slip):
             raise answer
         if problem:
             name, text, is_definite, is_connection = problem
@@ -258,6 +258,9 @@ async def _answer(pipe: Connection, receive: Callable[[], Any], kind: type[Clien
             except Exception as problem:
                 name, _, text = describe(problem).partition(": ")
                 definite = isinstance(problem, client.definite)
-                pipe.send((None, name, text, definite, isinstance(problem, ConnectionError)))
+                if not definite and (slip := describe_slip(problem, kind, method)):
+                    pipe.send((Slip(slip),))
+                else:
+                    pipe.send((None, name, text, definite, isinstance(problem, ConnectionError)))
             if method == "close":
                 client = kind()

@@ -15,9 +15,10 @@ from pathlib import PurePosixPath
 from typing import IO, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import IN_BACKGROUND, Reply, State
+from sunder.harness.core.world import IN_BACKGROUND, Callers, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
+from sunder.harness.worlds.nodes.callers import PRINT_TABLES, read_callers
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
@@ -549,6 +550,13 @@ class RunningNode:
 
     async def write(self, path: str, content: bytes) -> None:
         await write_file(self.remote, path, content)
+
+    async def list_callers(self) -> Callers | None:
+        is_forwarded = self.endpoint[0] in (
+            "127.0.0.1",
+            "localhost",
+        )  # clients then look like the node itself
+        return None if is_forwarded else read_callers((await self.remote.run(PRINT_TABLES)).output)
 
     async def version(self) -> str:
         """Returns the version of the running process, as its program describes it."""

@@ -20,26 +20,30 @@ FIRST_LOOK_S = 0.05
 
 # Forked processes share pages. Their proportional sizes count each page once, but the kernel walks all pages to compute
 # them. So these are read only if the largest process has less than 95 % of the memory.
+# A deleted file takes up its space as long as it is open, although `du` does not see it.
 START = r"""
 [ -z "$usage" ] || exec {usage}<&-
 exec {usage}< <( exec 2>/dev/null
 %(tree)s
-declare -A sizes; sum=0 largest=0 files=0 all=
+declare -A sizes gone; sum=0 largest=0 files=0 deleted=0 all= open=()
 for each in $tree; do
   [ -z "${sizes[$each]}" ] && read -rd '' status </proc/$each/status
-  [[ $status =~ RssAnon:[[:space:]]*([0-9]+).*VmSwap:[[:space:]]*([0-9]+) ]] || continue
-  status= size=$(( BASH_REMATCH[1] + BASH_REMATCH[2] )); sizes[$each]=$size
+  [[ $status =~ RssAnon:[[:space:]]*([0-9]+).*RssShmem:[[:space:]]*([0-9]+).*VmSwap:[[:space:]]*([0-9]+) ]] || continue
+  status= size=$(( BASH_REMATCH[1] + BASH_REMATCH[2] + BASH_REMATCH[3] )); sizes[$each]=$size
   (( sum += size, largest = size > largest ? size : largest ))
-  set -- /proc/$each/fd/*; [ "$1" = "/proc/$each/fd/*" ] || (( files += $# ))
+  set -- /proc/$each/fd/*; [ "$1" = "/proc/$each/fd/*" ] || { (( files += $# )); open+=("$@"); }
 done
 if (( largest * 100 < sum * 95 )); then for each in ${!sizes[@]}; do
   status=; read -rd '' status </proc/$each/smaps_rollup
-  [[ $status =~ Pss_Anon:[[:space:]]*([0-9]+).*SwapPss:[[:space:]]*([0-9]+) ]] &&
-    (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] - ${sizes[$each]} ))
+  [[ $status =~ Pss_Anon:[[:space:]]*([0-9]+).*Pss_Shmem:[[:space:]]*([0-9]+).*SwapPss:[[:space:]]*([0-9]+) ]] &&
+    (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] + BASH_REMATCH[3] - ${sizes[$each]} ))
 done; fi
 (( sum )) && echo memory $sum; (( files )) && echo files $files
-own=$(stat -c %%b %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skx %(directory)s)
-[[ $own && $all =~ ^[0-9]+ ]] && echo disk $(( BASH_REMATCH - own / 2 )) || echo disk )
+read -r own device < <(stat -c '%%b %%d' %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skx %(directory)s)
+while read -r links place inode blocks; do
+  [[ $links = 0 && $place = $device && -z ${gone[$inode]} ]] && gone[$inode]=1 && (( deleted += blocks ))
+done < <(timeout -s KILL %(seconds)d stat -L -c '%%h %%d %%i %%b' "${open[@]}")
+[[ $own && $all =~ ^[0-9]+ ]] && echo disk $(( BASH_REMATCH + (deleted - own) / 2 )) || echo disk )
 """
 """Starts the measurement. It prints `memory KIB`, `files COUNT` and last `disk KIB` to the descriptor `usage`."""
 

@@ -6,6 +6,7 @@ import asyncio
 
 from sunder.harness.core.transport import Refused, Silence, Transport
 from sunder.harness.core.world import RunningWorld
+from sunder.history.op import CLIENT_KILLED
 from sunder.nemeses.client import ClientFault, ClientLinkFault, CutOffClients, KillClients, PauseClients
 from sunder.nemeses.fault import Evidence
 
@@ -96,7 +97,7 @@ class Connection:
             await asyncio.shield(self._faults.paused[self._number])
         if self._number in self._faults.killed:
             self._faults.killed.remove(self._number)
-            raise Silence("the client was killed")
+            raise Silence(CLIENT_KILLED)
 
     async def _reaches(self, end_ns: int) -> None:
         """If clients cannot reach the node, waits until the request times out, and raises Silence."""

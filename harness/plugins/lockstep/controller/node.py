@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.world import Output, Reply, State, Written
+from sunder.harness.core.world import Callers, Output, Reply, State, Written
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
 from sunder.harness.worlds.nodes.listener import Listener, Server
@@ -236,6 +236,10 @@ class SimulatedNode(RunningNode):
     async def exit(self) -> str:
         status = ask("read_status", self.job)
         return "" if status is None else f"exit status {status}"
+
+    async def list_callers(self) -> Callers | None:
+        accepted, addresses = ask("list_callers", self.name)
+        return Callers(accepted, frozenset(addresses))
 
     async def version(self) -> str:
         return "" if await self.state() == "dead" else self._version

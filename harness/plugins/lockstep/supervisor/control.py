@@ -286,6 +286,10 @@ class Control:
         """Returns the names of the program's processes that have started before this one."""
         return [_name(each) for each in list_program(self._nodes[name]) if each.local_id < local_id]
 
+    def list_callers(self, name: str) -> tuple[int, list[str]]:
+        """Returns how many connections a node has accepted from others, and the addresses of those that are open."""
+        return self._kernel.sockets.connections.list_callers(self._nodes[name])
+
     def signal(self, name: str, number: int, signal_name: str, is_stop: bool) -> None:
         """Sends a signal to a node's program. Only its first process and that one's group get the stop signal."""
         node, job = self._nodes[name], self.jobs[number]

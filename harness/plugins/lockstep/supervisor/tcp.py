@@ -12,7 +12,7 @@ import select
 import socket
 import struct
 import termios
-from collections import deque
+from collections import Counter, deque
 from contextlib import suppress
 from typing import Literal
 
@@ -44,6 +44,8 @@ class TcpSocket(InternetSocket):
         self.state: Literal["new", "listening", "connecting", "connected", "failed"] = "new"
         self.inode = 0
         """The number that the links in /proc/PID/fd show for a listener."""
+        self.is_called = False
+        """Whether another node has made this connection."""
         self.is_reported = False
         """Whether `connect` has returned its result."""
         self.backlog = deque[TcpSocket]()
@@ -283,6 +285,7 @@ class Connections:
     def __init__(self, scheduler: Scheduler, links: Links) -> None:
         self.scheduler, self.links = scheduler, links
         self.ends: dict[End, None] = {}
+        self._accepted = Counter[Node]()
 
     def establish(
         self, client: TcpSocket, wire: socket.socket, listener: TcpSocket, target: Endpoint
@@ -300,11 +303,17 @@ class Connections:
         server = TcpSocket(listener.node)
         server.local, server.remote, server.options = target, client.local, dict(listener.options)
         server.state = client.state = "connected"
+        server.is_called = client.node is not server.node
+        self._accepted[server.node] += server.is_called
         listener.backlog.append(server)
         one, other = End(client, wire, self), End(server, far, self)
         one.peer, other.peer = other, one
         self.ends |= {one: None, other: None}
         return True
+
+    def list_callers(self, node: Node) -> tuple[int, list[str]]:
+        own = (end.owner for end in self.ends if end.node is node and end.owner.is_called)
+        return self._accepted[node], [each.remote.address for each in own if each.remote]
 
     def notice_cut(self) -> None:
         for end in self.ends:

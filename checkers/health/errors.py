@@ -1,0 +1,179 @@
+"""Accounts for every operation that did not succeed: it is judged, or explained by a fault, or open.
+
+A failed read shows nothing, so it can hide any wrong answer. The obligation `errors` is met only if nothing is open.
+
+* Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
+* Explained: a fault that can cause this error on this node has struck since the client's last success (causes.py). Or
+  other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
+* Open: everything else. No fault explains a client that exits, or that cannot read an answer.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+from sunder.checkers.health.causes import Causes
+from sunder.checkers.health.outages import kind_of
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
+from sunder.history.history import History, Operation
+from sunder.history.op import CLIENT_EXITED, GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE, Header, Process
+
+OBLIGATION = "errors"
+
+JUDGED, OPEN, UNSERVED, CONFLICT = "judged", "open", "not yet served", "conflict"
+"""The accounts besides those of the families of faults."""
+
+READS = frozenset({"get", "read", "poll", "watch", "balances", "txn that only reads"})
+"""These operations end as `fail` even if they get no answer."""
+
+_CONFLICT = re.compile(
+    r"serializ|conflict|contention|deadlock|abort|roll(ed )?back|retry|\block", re.IGNORECASE
+)
+"""Matches the errors with which databases end a transaction because of another one."""
+
+CONTENDED = ("txn", "balances", "transfer", "insert", "cas")
+
+ADVICE = {
+    CLIENT_EXITED: "Let the client answer with an error, and pass on whatever the database returns",
+    UNREADABLE: "This may hide wrong answers. Return what the database has answered, or raise `sunder.Indefinite` for its errors",
+}
+
+SHOWN_MAX = 10
+
+
+class Entry(NamedTuple):
+    """Operations that are booked together."""
+
+    account: str
+    f: str
+    error: str
+    """The error without its numbers."""
+
+
+class Ledger:
+    """The operations of a history that did not succeed, each in one account."""
+
+    def __init__(self, history: History) -> None:
+        self.counts = Counter[Entry]()
+        self.first: dict[Entry, Operation] = {}
+        for op, account in _book(history):
+            entry = Entry(account, op.f, generalize(error_of(op)))
+            self.counts[entry] += history.weigh(op)
+            self.first.setdefault(entry, op)
+
+    def sum_accounts(self) -> dict[str, int]:
+        sums = Counter[str]()
+        for entry, count in self.counts.items():
+            sums[entry.account] += count
+        return dict(sums.most_common())
+
+    def list_frequent(self) -> list[dict[str, object]]:
+        """Returns the most frequent errors for the evidence, the open ones first."""
+        entries = sorted(self.counts, key=lambda each: (each.account != OPEN, -self.counts[each]))
+        return [
+            {**each._asdict(), "error": error_of(self.first[each]), "count": self.counts[each]}
+            for each in entries[:SHOWN_MAX]
+        ]
+
+    def prove(self, succeeded: Scope) -> Proof:
+        """`succeeded` covers the other operations of the clients."""
+        sums, scope = (
+            self.sum_accounts(),
+            succeeded.counting(succeeded.count + self.counts.total(), "operations"),
+        )
+        if OPEN not in sums:
+            judged = sums.pop(JUDGED, 0)
+            causes = ", ".join(f"{account}: {count:,}" for account, count in sums.items())
+            text = f"of {self.counts.total():,} failed operations, {judged:,} are judged, and {sum(sums.values()):,} explained"
+            return mark_met(
+                OBLIGATION,
+                text + (causes and f" ({causes})") if self.counts else "no operation failed",
+                scope,
+            )
+        entry = max((each for each in self.counts if each.account == OPEN), key=self.counts.__getitem__)
+        op, count = self.first[entry], self.counts[entry]
+        advice = next(
+            (text for sign, text in ADVICE.items() if sign in entry.error),
+            f"Read the logs of that time. If the database may fail without a fault, add --waive {OBLIGATION}",
+        )
+        return mark_unmet(
+            OBLIGATION,
+            f"no fault explains why {op.f} failed {how_often(count)}{and_more(sums[OPEN] - count)}, first through "
+            f"{op.node or 'any node'} at {op.end_ns / 1e9:.1f} s (event {op.index}): {error_of(op)}. {advice}",
+        )
+
+
+def error_of(op: Operation) -> str:
+    return (op.complete and op.complete.error) or "no answer"
+
+
+@lru_cache(maxsize=1024)
+def generalize(error: str) -> str:
+    """Removes what differs between errors of one kind.
+
+    >>> generalize("no key k17 at 0x7f3a")
+    'no key # at #'
+    """
+    return re.sub(r"\b(?=\w*\d)\w+", "#", error)
+
+
+def identify_client(header: Header, process: Process) -> Process:
+    """Returns the client of a process. After an operation without an answer, a client continues under a new number."""
+    clients = header.config.get("concurrency")
+    return (
+        process % clients
+        if isinstance(process, int) and isinstance(clients, int) and clients > 0
+        else process
+    )
+
+
+def is_fault_of_client(op: Operation) -> bool:
+    return op.type != "ok" and any(sign in error_of(op) for sign in ADVICE)
+
+
+def is_answer(op: Operation) -> bool:
+    """Whether a failed operation shows that the database works, as a `cas` does that finds another value."""
+    return op.type == "fail" and (error_of(op).endswith(UNCHANGED) or error_of(op).startswith(GARBLED))
+
+
+def _is_judged(op: Operation, kind: str) -> bool:
+    if op.type != "fail" or error_of(op).startswith(NO_CONNECTION):
+        return False
+    return kind not in READS or is_answer(op)
+
+
+def _is_conflict(op: Operation) -> bool:
+    """Whether other clients are the cause: they hold the lock, or their transactions have won."""
+    error = error_of(op)
+    is_named = op.f in CONTENDED and bool(_CONFLICT.search(error))
+    return "connection" not in error.lower() and (is_named or op.f == "acquire")
+
+
+def _book(history: History) -> Iterator[tuple[Operation, str]]:
+    """Yields each failed operation with its account."""
+    causes = Causes(history)
+    served_ns: dict[tuple[Process, str], int] = {}
+    """For each client and kind of operation, when the last success began."""
+    for op in history.client:
+        if op.parent is not None:
+            continue
+        client, kind = identify_client(history.header, op.process), kind_of(op) if op.f == "txn" else op.f
+        if op.type == "ok":
+            served_ns[client, kind] = op.invoke.time
+        elif not history.weigh(op):
+            continue
+        elif is_fault_of_client(op):
+            yield op, OPEN
+        elif _is_judged(op, kind) or not isinstance(
+            client, int
+        ):  # sunder repeats its own reads, and judges the outcome
+            yield op, JUDGED
+        elif _is_conflict(op):
+            yield op, CONFLICT
+        else:
+            since_ns = served_ns.get((client, kind))
+            cause = causes.explain(op, client, error_of(op), since_ns or 0)
+            yield op, cause or (UNSERVED if since_ns is None else OPEN)

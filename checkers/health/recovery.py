@@ -1,0 +1,100 @@
+"""Finds what worked before the faults, and never again. That breaks the obligation `availability`.
+
+All faults must have ended, and sunder must have tried for the whole time that the recovery may take. A node that is
+still starting may only be slow, and one whose data sunder has destroyed may need an operator. Both stay open.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import msgspec
+
+from sunder.checkers.health.errors import error_of, generalize, is_answer, is_fault_of_client
+from sunder.checkers.health.faults import family_of
+from sunder.checkers.health.formation import Formation, Formed
+from sunder.checkers.health.outages import kind_of
+from sunder.checkers.verdict import Anomaly, Step, anomaly
+from sunder.history.durations import duration_seconds
+from sunder.history.history import History, Operation
+from sunder.history.op import SETTLE
+
+NEED_OPERATOR = ("wipe", "rollback", "rot", "fsync", "disk-full", "membership", "backup")
+"""After faults of these families, a correct node may refuse to serve until someone repairs it."""
+
+ATTEMPTS_MIN = 5
+SECONDS_MIN = 5.0
+
+
+def find_lasting_failures(history: History) -> list[Anomaly]:
+    """Returns one anomaly if the cluster did not recover, and otherwise none."""
+    steps = [op for op in history.nemesis if op.possible and op.f != SETTLE]
+    faults = [op for op in steps if not op.invoke.meta.get("heal")]
+    if "final" not in history.phases or history.select_observations("absent"):
+        return []
+    if not faults or any(family_of(op) in NEED_OPERATOR for op in faults):
+        return []
+    return [
+        *_find_failing_kinds(history, faults, max(op.end_ns for op in steps)),
+        *_find_decline(history, faults[-1]),
+    ][:1]
+
+
+def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: int) -> Iterator[Anomaly]:
+    """Finds the kinds of operation that no node has served since the last heal."""
+    served: dict[str, Operation] = {}
+    failed: dict[str, list[Operation]] = {}
+    for op in history.client:
+        kind = kind_of(op) if op.f == "txn" else op.f
+        if op.parent is not None or op.f in (
+            "acquire",
+            "release",
+        ):  # a client may never have released its lock
+            continue
+        if op.type == "ok" or is_answer(op) or is_fault_of_client(op):
+            served[kind], failed[kind] = op, []
+        elif kind in served:
+            failed[kind].append(op)
+    # After a failover, a node that no client has asked may be the only one that serves.
+    asked = {*history.header.serving}
+    for kind, since in failed.items():
+        # sunder's own clients use a new key, which may fail for a reason of its own.
+        known = {generalize(error_of(op)) for op in since if isinstance(op.process, int)}
+        late = [op for op in since if op.end_ns > healed_ns and generalize(error_of(op)) in known]
+        if sum(map(history.weigh, late)) < ATTEMPTS_MIN or not {op.node for op in since} >= asked:
+            continue
+        last = served[kind]
+        if (seconds := (late[-1].end_ns - max(healed_ns, last.end_ns)) / 1e9) >= _find_patience(history):
+            fault = next((op for op in reversed(faults) if op.invoke.time <= since[0].end_ns), faults[0])
+            text = (
+                f"no {kind} succeeded after {last.end_ns / 1e9:.1f} s, although clients tried for {seconds:.0f} s "
+                f"without any fault ({error_of(late[-1])})"
+            )
+            yield _describe(
+                text, [(last, "the last one that was served"), (late[-1], "the last attempt")], fault
+            )
+
+
+def _find_patience(history: History) -> float:
+    """Returns the seconds that the recovery may take."""
+    with suppress(ValueError):
+        return max(SECONDS_MIN, duration_seconds(str(history.header.config.get("recovery_time", "30s"))))
+    return float("inf")
+
+
+def _find_decline(history: History, fault: Operation) -> Iterator[Anomaly]:
+    """Compares the markers of the end with those before the faults. This also finds a single node that serves nothing."""
+    looks = history.select_observations(Formation.name)
+    with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
+        before, *_, after = (msgspec.convert(op.value, Formed) for op in looks)
+        # Where nodes have roles, a former leader may stay out by design.
+        is_certain = not after.saw or not (before.standbys or before.read_only)
+        if after.waited_seconds and is_certain and (decline := after.decline(before)):
+            text = f"{decline} for {after.waited_seconds:g} s, although this worked before the faults"
+            yield _describe(text, [(looks[0], before.summary()), (looks[-1], decline)], fault)
+
+
+def _describe(text: str, steps: list[Step], fault: Operation) -> Anomaly:
+    context = [(fault, "the last fault before that")]
+    return anomaly(
+        "never-recovered", None, f"Never recovered: {text}", steps, context=context, obligation="availability"
+    )

@@ -1,0 +1,181 @@
+"""Every failed operation is judged, explained by a fault that can cause it, or open. What never works again is broken."""
+
+from typing import Any
+
+import pytest
+
+from sunder.checkers.health.errors import Ledger
+from sunder.checkers.health.recovery import find_lasting_failures
+from sunder.checkers.scope import Scope
+from sunder.harness.judging.outline import Outline
+from sunder.history.history import History
+from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE, Header, Op
+
+NODES = ("n1", "n2", "n3")
+HEADER = Header(nodes=NODES, keeps_books=True, config={"concurrency": 3, "recovery_time": "10s"})
+FORMED = {"writer": "n1", "saw": NODES}
+REFUSED = "no connection: ConnectionRefusedError"
+
+
+def pair(at: float, process: Any, f: str, outcome: Any = "ok", value: Any = None, **fields: Any) -> list[Op]:
+    return [Op(process, each, f, value=value, time=int(at * 1e9), **fields) for each in ("invoke", outcome)]
+
+
+def ask(at: float, error: str = "", f: str = "get", client: int = 0, outcome: str = "fail") -> list[Op]:
+    return pair(at, client, f, outcome if error else "ok", error=error or None, node=NODES[client % 3])
+
+
+def fault(at: float, f: str, family: str = "", outcome: str = "ok", **about: Any) -> list[Op]:
+    return pair(at, "nemesis", f, outcome, about, meta={"family": family or f})
+
+
+def heal(at: float, f: str, family: str = "kill", **about: Any) -> list[Op]:
+    return pair(at, "nemesis", f, value=about, meta={"family": family, "heal": True})
+
+
+def observe(at: float, f: str, value: Any) -> list[Op]:
+    return pair(at, "probe", f, value=value)
+
+
+def tell(*steps: list[Op], formed: Any = FORMED) -> History:
+    begun = [observe(0, "formation", formed), *(ask(0, f=f) for f in ("get", "put", "cas"))]
+    return History(HEADER, [event for step in (*begun, *steps) for event in step])
+
+
+KILL, RESTART = fault(1, "kill", nodes=["n3"]), heal(2, "restart", nodes=["n3"])
+KILL_TWO = fault(1, "kill", nodes=["n2", "n3"])
+SETTLE = heal(3, "settle", "settle")
+EXITED = {"node": "n2", "how": "", "running_ns": 10**9, "at_ns": 2 * 10**9}
+COMPACTED = observe(2, "maintenance", {"operation": "compact", "began_ns": 10**9})
+
+SCENES = {
+    "a read fails without a fault": ("open", [ask(1, "timeout")]),
+    "a write gets no answer without a fault": ("open", [ask(1, "timeout", "put", outcome="info")]),
+    "a write finds no connection without a fault": ("open", [ask(1, REFUSED, "put")]),
+    "the client has a new number": ("open", [ask(1, "timeout", client=3)]),
+    "a write is refused": ("judged", [ask(1, "read only", "put")]),
+    "a final reader tries again": ("judged", [pair(1, "reader", "get", "fail", error="timeout")]),
+    "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
+    "clients contend": ("conflict", [ask(1, "contention", "cas", outcome="info")]),
+    "an aborted connection is no conflict": ("open", [ask(1, "Connection aborted", "cas", outcome="info")]),
+    "a plain read has no conflicts": ("open", [ask(1, "please retry")]),
+    "the fault comes later": ("open", [ask(0.5, "timeout"), KILL]),
+    "the fault was refused": ("open", [fault(1, "kill", outcome="fail"), ask(2, "timeout")]),
+    "the fault lasts": ("kill", [KILL, ask(50), ask(60, "timeout")]),
+    "another heal does not end it": ("kill", [KILL, heal(2, "resume"), ask(50), ask(60, "timeout")]),
+    "one of two nodes is still dead": ("kill", [KILL_TWO, RESTART, ask(50), ask(60, "timeout")]),
+    "an election follows the heal": ("kill", [KILL, RESTART, ask(11), ask(11.5, "timeout")]),
+    "the aftermath is over": ("open", [KILL, RESTART, ask(13), ask(14, "timeout")]),
+    "an instant fault has an aftermath": (
+        "own",
+        [fault(1, "custom", "own", instant=True), ask(9), ask(9, "x")],
+    ),
+    "an instant fault needs no heal": (
+        "open",
+        [fault(1, "custom", "own", instant=True), ask(12), ask(12, "x")],
+    ),
+    "the round has settled": ("open", [KILL, RESTART, SETTLE, ask(4), ask(5, "timeout")]),
+    "the connection is older than the fault": ("kill", [KILL, RESTART, SETTLE, ask(50, "reset")]),
+    "a short fault lies inside a long one": (
+        "kill",
+        [KILL, fault(2, "pause"), heal(3, "resume"), ask(50), ask(60, "x")],
+    ),
+    "a spared node refuses connections": ("open", [KILL, ask(2, REFUSED)]),
+    "the victim refuses connections": ("kill", [fault(1, "kill", nodes=["n1"]), ask(2, REFUSED)]),
+    "a node without a majority refuses connections": ("kill", [KILL_TWO, ask(2, REFUSED)]),
+    "a kill corrupts nothing": ("open", [KILL, ask(2, "bad checksum")]),
+    "damage outlasts its round": (
+        "rot",
+        [fault(1, "rot", nodes=["n3"]), SETTLE, ask(50), ask(60, "bad checksum")],
+    ),
+    "no fault makes a client exit": ("open", [KILL, ask(2, CLIENT_EXITED, "put")]),
+    "no fault makes an answer unreadable": ("open", [KILL, ask(2, f"TypeError; {UNREADABLE}")]),
+    "a kill of a node kills no client": ("open", [KILL, ask(2, CLIENT_KILLED)]),
+    "the client was killed": (
+        "client",
+        [fault(1, "kill-clients", "client", clients=[0]), ask(2, CLIENT_KILLED)],
+    ),
+    "another client is paused": (
+        "open",
+        [fault(1, "pause-clients", "client", clients=[1]), ask(2, "timeout")],
+    ),
+    "a paused client may hold locks": (
+        "client",
+        [fault(1, "pause-clients", "client", clients=[1]), ask(2, "timeout", "cas", outcome="info")],
+    ),
+    "its node is cut off": (
+        "client",
+        [fault(1, "cut-off-clients", "client", nodes=["n1"]), ask(2, "timeout")],
+    ),
+    "another node is cut off": (
+        "open",
+        [fault(1, "cut-off-clients", "client", nodes=["n2"]), ask(2, "timeout")],
+    ),
+    "a node has exited": ("exit", [ask(3), ask(4, "timeout"), observe(9, "processes", {"exits": [EXITED]})]),
+    "maintenance runs": ("maintenance", [COMPACTED, ask(3), ask(4, "timeout")]),
+    "maintenance is long over": ("open", [COMPACTED, ask(13), ask(14, "timeout")]),
+}
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_a_failure_is_booked_in_one_account(name: str) -> None:
+    account, steps = SCENES[name]
+    ledger = Ledger(tell(*steps))
+    assert ledger.sum_accounts() == {account: 1}
+    assert ledger.prove(Scope(3, "operations")).is_met is (account != "open")
+
+
+def test_a_failover_may_restart_a_node_if_the_nodes_have_roles() -> None:
+    history = tell(KILL, ask(2, REFUSED), formed=FORMED | {"read_only": {"n2": "standby"}})
+    assert Ledger(history).sum_accounts() == {"kill": 1}
+
+
+def test_the_outline_of_a_long_run_gives_the_same_sums() -> None:
+    calm = [ask(0.5) for _ in range(2_500)]
+    later = [ask(4 + n / 1000, "timeout" * (n in (0, 1, 700, 800))) for n in range(1_000)]
+    history, outline = tell(*calm, KILL, RESTART, SETTLE, *later), Outline(HEADER)
+    for op in history.operations:
+        if op.process == 0:
+            outline.add_operations([op])
+        else:
+            outline.add_harness_event(op.invoke)
+            outline.add_harness_event(op.complete)
+    assert (
+        Ledger(outline.excerpt()).sum_accounts() == Ledger(history).sum_accounts() == {"kill": 2, "open": 2}
+    )
+
+
+def refuse(until: int, error: str = "read only", clients: int = 3) -> list[list[Op]]:
+    return [ask(at, error, "put", at % clients) for at in range(3, until + 1)]
+
+
+FINAL = [Op("nemesis", "info", "phase", value="final")]
+ZOMBIE = {"writer": "n1", "saw": ["n1", "n2"], "silent": {"n3": "timeout"}}
+LATE = [pair(at, "late-1", "put", "fail", error="no such row", node="n1") for at in range(7, 30)]
+
+ENDINGS = {
+    "writes fail for the whole recovery": (True, [KILL, RESTART, *refuse(12), FINAL]),
+    "the recovery had time left": (False, [KILL, RESTART, *refuse(11), FINAL]),
+    "a write succeeds at last": (False, [KILL, RESTART, *refuse(20), ask(21, f="put"), FINAL]),
+    "one node was never asked": (False, [KILL, RESTART, *refuse(20, clients=2), FINAL]),
+    "the condition is false": (False, [KILL, RESTART, *refuse(20, UNCHANGED), FINAL]),
+    "the client is broken": (False, [KILL, RESTART, *refuse(20, CLIENT_EXITED), FINAL]),
+    "only the new key fails": (False, [KILL, RESTART, *refuse(6), *LATE, FINAL]),
+    "the run was interrupted": (False, [KILL, RESTART, *refuse(20)]),
+    "the data was destroyed": (False, [fault(1, "wipe", nodes=["n3"]), RESTART, *refuse(20), FINAL]),
+    "a node still starts": (
+        False,
+        [KILL, RESTART, *refuse(20), observe(21, "absent", {"n3": "starts"}), FINAL],
+    ),
+    "a node serves nothing": (
+        True,
+        [KILL, RESTART, FINAL, observe(40, "formation", ZOMBIE | {"waited_seconds": 30})],
+    ),
+    "an older sunder has not waited": (False, [KILL, RESTART, FINAL, observe(40, "formation", ZOMBIE)]),
+}
+
+
+@pytest.mark.parametrize("name", ENDINGS)
+def test_only_what_certainly_never_works_again_is_broken(name: str) -> None:
+    is_broken, steps = ENDINGS[name]
+    assert [each.kind for each in find_lasting_failures(tell(*steps))] == ["never-recovered"] * is_broken
