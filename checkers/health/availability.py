@@ -73,7 +73,7 @@ succeeded."""
 
 class Availability(Checker):
     name = "availability"
-    claim = "every key can be read once the faults are over"
+    claim = "what worked before the faults works again after them"
     subject = "run"
     guarantee = bool | LoadGuarantee
     kinds = {

@@ -56,6 +56,8 @@ class Variant:
     """The values of features without which this is no defect, or cannot be seen."""
     client: str = ""
     flags: str = ""
+    control: str = ""
+    """Words of the control that stops the run. Its recorded histories are older than controls, and keep their verdict."""
 
 
 ARM = "at: 3s, fault: arm, nodes: n3"
@@ -97,7 +99,9 @@ VARIANTS = {
     "exits-inside-a-loop": Variant("invalid", "node:n3", (ARM,)),
     "raises-while-it-stops": Variant("invalid", "node:n3", ("at: 3.5s, fault: stop, nodes: n3, for: 0.5s",)),
     # The database breaks a guarantee
-    "never-joins": Variant("not valid", "formation", needs={"backup": ("no",)}),
+    "never-joins": Variant(
+        "not valid", "formation", needs={"backup": ("no",)}, control="the cluster never formed"
+    ),
     "loses-last-writes": Variant("invalid", DATA, (KILL_PRIMARY,)),
     "loses-large-values": Variant("invalid", "preload", (KILL_PRIMARY,), {"preload": ("preload",)}),
     "garbles-values": Variant("invalid", DATA, (KILL_PRIMARY,)),
@@ -109,15 +113,17 @@ VARIANTS = {
     "catches-up-slowly": Variant("invalid", "convergence", (ARM, CUT), {"level": ("eventual",)}),
     "drops-siblings": Variant("invalid", "lost_writes", needs={"level": ("siblings",)}),
     "keeps-siblings": Variant("invalid", "siblings", needs={"level": ("siblings",)}),
-    "returns-as-zombie": Variant("unknown", "formation", (KILL,)),
-    "returns-read-only": Variant("unknown", "formation", (KILL,)),
+    "returns-as-zombie": Variant("not valid", "formation", (KILL,)),
+    "returns-read-only": Variant("not valid", "formation", (KILL,)),
     "stays-read-only": Variant("not valid", "load", (KILL_PRIMARY,)),
     "stalls-writes": Variant("invalid", "outages", (KILL_PRIMARY,), flags="--outage-max 1.5s"),
     "backup-is-empty": Variant("invalid", f"{DATA}|restore", needs=BACKUP),
     "restore-fails": Variant("invalid", "restore", needs=BACKUP),
     # The test does not do what it says
     "restore-does-nothing": Variant("unknown", "restore", needs=BACKUP),
-    "client-ignores-its-node": Variant("unknown", "formation", needs=ANYWHERE, client="IgnoresItsNode"),
+    "client-ignores-its-node": Variant(
+        "unknown", "formation", needs=ANYWHERE, client="IgnoresItsNode", control="never connects"
+    ),
     "observe-changes-anyway": Variant(
         "unknown", "fault:observes-noise", ("at: 3.5s, fault: observes-noise, nodes: n1, for: 1s",)
     ),

@@ -58,6 +58,8 @@ def current_commit() -> str:
 
 def sunder(folder: Path, *words: str) -> dict:
     ended = python("-m", "sunder", *words, "--json", at=folder)
+    if "a control before the load has failed" in ended.stderr:
+        return {"verdict": "refused", "message": ended.stderr}
     assert ended.stdout, ended.stderr
     return json.loads(ended.stdout)
 
@@ -93,9 +95,12 @@ def assert_not_fooled(name: str, ended: dict) -> None:
     assert variant.verdict == "valid" or any(re.fullmatch(variant.obligation, each) for each in named), named
 
 
-def attempt(name: str, folder: Path) -> Path:
-    """Runs a row in containers, checks its result, and returns its history."""
+def attempt(name: str, folder: Path) -> Path | None:
+    """Runs a row in containers, checks its result, and returns its history if it has one."""
     ended = run(ROWS[name], folder)
+    if control := VARIANTS[ROWS[name][0]].control:
+        assert ended["verdict"] == "refused" and control in ended["message"], ended["message"]
+        return None
     assert_not_fooled(name, ended)
     # The saved history alone gives the same verdict, without the client and its faults.
     checked = sunder(folder, "check", ended["path"])
@@ -108,7 +113,7 @@ def attempt(name: str, folder: Path) -> Path:
 @pytest.mark.parametrize("name", ROWS)
 def test_sunder_is_not_fooled(name: str, tmp_path: Path) -> None:
     history = attempt(name, tmp_path)
-    if not (HISTORIES / f"{name}.xz").exists():
+    if history and not (HISTORIES / f"{name}.xz").exists():
         text = read_text(history).replace(bytes(tmp_path), b"/test").replace(bytes(ROOT), b"/sunder")
         (HISTORIES / f"{name}.xz").write_bytes(lzma.compress(text, preset=9 | lzma.PRESET_EXTREME))
 

@@ -12,7 +12,8 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.obligations import Decision, decide
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Anomaly, Valid, Verdict, mark_met
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.history.blocks import compress
@@ -124,6 +125,7 @@ def judge(history: History, names: list[str] | None = None, **_: Any) -> Decisio
     lost = Verdict(
         checker="lost_writes",
         valid=valid,
+        proofs=(mark_met("lost_writes", "none is lost", Scope(1, "writes")),),
         reason="" if valid is Valid.VALID else f"1 acknowledged write is {valid}",
         anomalies=(
             (

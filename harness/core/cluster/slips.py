@@ -14,7 +14,7 @@ from sunder.history.op import UNREADABLE
 SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 """What Python raises if code gets data that it does not expect."""
 
-WITHOUT_DATA = ("open", "close", "write", "delete", "add", "enqueue", "release")
+WITHOUT_DATA = ("open", "close", "leader", "write", "delete", "add", "enqueue", "release")
 """The answers of these methods hold no data. Checkers allow both outcomes of such an operation, so nothing is hidden."""
 
 OF_NO_ANSWER = (": ''", ": b''", "index out of range", "not enough values to unpack", "closed file")

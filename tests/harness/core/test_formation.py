@@ -15,6 +15,7 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.formation import Formation, Formed
 from sunder.harness.common import exits
+from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import database_of
 from sunder.harness.core.cluster import formation
 from sunder.history.history import History
@@ -84,7 +85,8 @@ def test_a_node_that_never_joined_is_named(workload: str, monkeypatch: pytest.Mo
     )
     assert not Client.shared.keys() & {f"k{number}" for number in range(100_000)}
     Client.shared.clear()
-    assert "a write through n2 was not seen through n3" in formed({}, monkeypatch, workload).problem()
+    with pytest.raises(UsageError, match="a write through n2 was not seen through n3"):
+        formed({}, monkeypatch, workload)
 
 
 def test_a_node_may_refuse_reads_but_must_not_be_dead(monkeypatch: pytest.MonkeyPatch) -> None:
