@@ -66,7 +66,18 @@ def keys_with_hints(history: History) -> set[Any]:
 
 def list_exits(history: History) -> Sequence[Exit]:
     """Returns the exits that the harness has recorded. If they cannot be read, the checker `crashes` reports that."""
-    for look in history.select_observations("processes")[-1:]:
-        with suppress(msgspec.ValidationError):
-            return msgspec.convert(look.value, Processes).exits
+    with suppress(msgspec.ValidationError):
+        looks = select_records(history, "processes")
+        return [each for look in looks for each in msgspec.convert(look.value, Processes).exits]
     return ()
+
+
+def select_records(history: History, name: str) -> Sequence[Operation]:
+    """Returns the complete record of `logs` or `processes`. If the run has ended early, returns the partial ones."""
+    looks = history.select_observations(name)
+    return [each for each in looks if not is_partial(each)][-1:] or looks
+
+
+def is_partial(look: Operation) -> bool:
+    """Whether a record has only what was new at its time. It can break an obligation, but not meet one."""
+    return bool(look.meta.get("partial"))

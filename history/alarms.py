@@ -1,6 +1,6 @@
-"""Describes the exits of the nodes' processes, and the alarms in their logs. Both are recorded at the end of a run."""
+"""Describes the exits of the nodes' processes, and the alarms in their logs."""
 
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
@@ -28,6 +28,19 @@ SHELL_NOTICE = (
     r"(?: \(core dumped\)|$|  )|\(terminated by SIG(?:ABRT|BUS|ILL|FPE|SEGV)\b"
 )
 """Matches what a shell or a supervisor prints when its child has died of a fatal signal."""
+
+CONTROL = "sunder wrote this line to test that it can read the log"
+CONTROL_LINE = f'{{"msg": "{CONTROL}"}}'
+"""The known signal for logs. It is JSON, because the log may pass a program that accepts nothing else."""
+
+CONTROL_ASSERTION = (
+    '{"antithesis_assert": {"hit": true, "must_hit": false, "assert_type": "always", "condition": false, '
+    f'"message": "{CONTROL}"}}}}'
+)
+"""The known signal for files with assertions."""
+
+GAP = "sunder found a gap in "
+"""With a path, this line stands for the assertions that a file may have lost."""
 
 
 class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -67,12 +80,15 @@ class Processes(msgspec.Struct, frozen=True):
     """What shows that each of the others was back. Missing in older histories, and if the run had no recovery."""
 
 
-Alarm = Literal["assertion", "crash", "sanitizer", "race", "thread", "recovered", "traceback", "disk"]
+Alarm = Literal[
+    "assertion", "crash", "sanitizer", "race", "thread", "recovered", "declared", "traceback", "disk"
+]
 """The kinds of log lines that show a bug, the worst first."""
 
-Remark = Literal["exception", "expected", "last", "uncaught"]
+Remark = Literal["exception", "expected", "last", "uncaught", "known", "stack"]
 """The other kinds of recorded lines: an exception that the program has handled, the text of an expected exit, the
-last lines before an exit, and an exception that ended a process while sunder stopped it."""
+last lines before an exit, an exception that ended a process while sunder stopped it, an alarm that the user
+knows, and a stack trace that belongs to none of these."""
 
 
 class Match(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -94,3 +110,7 @@ class Match(msgspec.Struct, frozen=True, omit_defaults=True):
     """The first lines of the report, with its stack trace."""
     file: str = ""
     """The path of the log file on the node. Empty for the node's own output."""
+
+    @property
+    def is_alarm(self) -> bool:
+        return self.kind in get_args(Alarm)

@@ -13,6 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.health import departures, expected, logs
 from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import HEAL_OF, family_of
+from sunder.checkers.observations import is_partial, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -121,6 +122,8 @@ class Crashes(Checker):
             excepted += judged.excepted
             unjudged += judged.unjudged[:1]
             proofs += [] if judged.crashes else [judged.proof(down.get(node))]
+        if any(map(is_partial, select_records(history, "processes"))):
+            proofs = [mark_unmet(p.obligation, logs.ENDED_EARLY) if p.is_met else p for p in proofs]
         counts = {"exits": len(exits), **({"expected": [*dict.fromkeys(excepted)]} if excepted else {})}
         return conclude(
             history, self, found, evidence=counts, proofs=proofs, not_judged=[*excepted, *unjudged]
@@ -314,7 +317,7 @@ def _convert_observation(look: Operation, kind: type[T]) -> T:
 
 def _read_exits(history: History) -> tuple[list[Seen], Processes]:
     """Returns the exits that the harness has recorded, and its last look at the processes."""
-    for look in history.select_observations("processes")[-1:]:
-        processes = _convert_observation(look, Processes)
-        return [Seen(each, look) for each in processes.exits], processes
-    raise Undecidable("the nodes' processes were not observed")
+    records = [(look, _convert_observation(look, Processes)) for look in select_records(history, "processes")]
+    if not records:
+        raise Undecidable("the nodes' processes were not observed")
+    return [Seen(each, look) for look, seen in records for each in seen.exits], records[-1][1]

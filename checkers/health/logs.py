@@ -1,7 +1,6 @@
 """Checks that no node raised an alarm: a panic, a failed assertion, a dead thread, or the report of a sanitizer.
 
-After the run, and with `--fail-fast` after each round, the runner scans the logs and records its findings in the history
-(harness/core/logs/alarms.py).
+The runner scans the logs, and records its findings in the history (harness/core/logs/watch.py).
 """
 
 import re
@@ -11,7 +10,7 @@ import msgspec
 
 from sunder.checkers.health import expected
 from sunder.checkers.health.faults import description
-from sunder.checkers.observations import list_exits
+from sunder.checkers.observations import is_partial, list_exits, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -52,6 +51,7 @@ LABELS = {
     "race": "Data race",
     "thread": "Dead thread",
     "recovered": "Recovered panic",
+    "declared": "Declared alarm",
     "traceback": "Unhandled exception",
     "disk": "Disk error without an injected fault",
 }
@@ -60,11 +60,17 @@ _VARYING = re.compile(r"\"[^\"]*\"|\b\w*\d[\w.:]*")
 
 ORIGIN_MAX = 120
 
+STACKS_MAX, FRAMES_MAX = 3, 4
+"""How many unknown stack traces are shown, and how many lines of each. The history has more."""
+
+ENDED_EARLY = "the run ended before its last look at the nodes"
+
 
 class Scan(NamedTuple):
     """The observation `logs`."""
 
-    look: Operation
+    looks: dict[tuple[str, Match], Operation]
+    """The event that has recorded each match of a node."""
     matches: dict[str, list[Match]]
     left_out: dict[str, int]
     """For each node, the number of alarms that were not recorded, because there were too many of their kind."""
@@ -72,22 +78,33 @@ class Scan(NamedTuple):
     """The nodes whose logs could not be read completely, with the reasons."""
     sometimes: dict[str, bool]
     """Says for each `sometimes` and `reachable` of the Antithesis SDK whether it happened."""
+    always: dict[str, bool]
+    """Says for each `always` whether it was evaluated."""
+    is_partial: bool
 
 
 def read_scan(history: History) -> Scan:
     """Returns what was found in the logs. Raises Undecidable if the history does not say."""
-    for look in history.select_observations("logs")[-1:]:
+    scan, matches, looks = None, dict[str, list[Match]](), dict[tuple[str, Match], Operation]()
+    for look in select_records(history, "logs"):
         try:
-            return Scan(
-                look,
-                msgspec.convert(look.value, dict[str, list[Match]]),
+            for node, found in msgspec.convert(look.value, dict[str, list[Match]]).items():
+                matches.setdefault(node, []).extend(found)
+                looks |= {(node, each): look for each in found}
+            scan = Scan(
+                looks,
+                matches,
                 msgspec.convert(look.meta.get("left_out") or {}, dict[str, int]),
                 msgspec.convert(look.meta.get("unread") or {}, dict[str, str]),
                 msgspec.convert(look.meta.get("sometimes") or {}, dict[str, bool]),
+                msgspec.convert(look.meta.get("always") or {}, dict[str, bool]),
+                is_partial(look),
             )
         except msgspec.ValidationError as problem:
             raise Undecidable(f"the log scan (event {look.index}) is malformed: {problem}") from None
-    raise Undecidable("the nodes' logs were not scanned")
+    if scan is None:
+        raise Undecidable("the nodes' logs were not scanned")
+    return scan
 
 
 class LogCounts(msgspec.Struct):
@@ -107,7 +124,7 @@ class Logs(Checker):
     subject = "run"
     guarantee = bool
     also_reads = ("crashes",)
-    kinds = {"log": "{} raises no alarm in its log"}
+    kinds = {"log": "{} raises no alarm in its log", "assertion": "the assertion `{}` is evaluated"}
     finds = "alarm"
     rank = get_args(Alarm)
 
@@ -127,14 +144,19 @@ class Logs(Checker):
             alike, excepted = _sorted_out(history, node, alarms, said)
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
-            found += [_anomaly(history, scan.look, node, each) for each in alike]
+            found += [_anomaly(history, scan.looks[node, each[0]], node, each) for each in alike]
             proofs += [] if alike else [_proof(history, scan, node, excepted)]
             remarks += excepted
         evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
-        if scan.sometimes:
-            evidence["never"] = [name for name, happened in scan.sometimes.items() if not happened]
-            evidence["happened"] = [name for name, happened in scan.sometimes.items() if happened]
-        remarks.append(_describe_handled_exceptions(scan))
+        proofs += [
+            mark_unmet(f"assertion:{name}", "this `always` was never evaluated, so it has tested nothing")
+            for name, is_evaluated in scan.always.items()
+            if not is_evaluated
+        ]
+        if reached := scan.sometimes | {f"a check of: {name}": has for name, has in scan.always.items()}:
+            evidence["never"] = [name for name, happened in reached.items() if not happened]
+            evidence["happened"] = [name for name, happened in reached.items() if happened]
+        remarks += [_describe_handled_exceptions(scan), *_describe_stacks(scan)]
         return conclude(
             history, self, found, counts=counts, evidence=evidence, proofs=proofs, not_judged=remarks
         )
@@ -145,7 +167,7 @@ def _sorted_out(
 ) -> tuple[list[list[Match]], list[str]]:
     """Returns the alarms that count, in groups of the same origin. Also describes those that are expected."""
     alike: dict[str, list[Match]] = {}
-    excepted: list[str] = []
+    excepted = [f"a known line of {node}: {each.text[:100]}" for each in said if each.kind == "known"]
     windows = expected.windows(history, node) if alarms else []
     for alarm in alarms:
         between_ns = alarm.between_ns or (0, NEVER)
@@ -203,6 +225,8 @@ def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:
 
 def _proof(history: History, scan: Scan, node: str, excepted: list[str]) -> Proof:
     name = f"log:{node}"
+    if scan.is_partial:
+        return mark_unmet(name, ENDED_EARLY)
     if node in scan.unread:
         return mark_unmet(name, f"the log of {node} is incomplete: {scan.unread[node]}")
     if node not in scan.matches:
@@ -226,6 +250,21 @@ def _describe_handled_exceptions(scan: Scan) -> str:
     node, first = found[0]
     log = f"{first.file} on {node}" if first.file else node
     return f"errors that nodes logged and survived, such as line {first.line} of {log}: {first.text[:100]}"
+
+
+def _describe_stacks(scan: Scan) -> list[str]:
+    """Describes the stack traces that are neither alarms nor handled exceptions, so that the user can decide."""
+    found: dict[str, str] = {}
+    for node, said in scan.matches.items():
+        for each in (each for each in said if each.kind == "stack"):
+            log = f"{each.file} on {node}" if each.file else node
+            frames = " | ".join(line.strip()[:80] for line in each.trace[1 : 1 + FRAMES_MAX])
+            text = (
+                f"a stack trace of an unknown form at line {each.line} of {log}: {each.text[:160]} | {frames}"
+            )
+            found.setdefault(frames, text)
+    advice = "declare such a line with --alarm-line or --known-line"
+    return [*[*found.values()][:STACKS_MAX], advice] if found else []
 
 
 def _anomaly(history: History, look: Operation, node: str, alike: list[Match]) -> Anomaly:

@@ -49,7 +49,13 @@ def _make_option(each: Option) -> click.Option:
     if not each.metavar:
         return click.Option([f"--{each.name}", each.key], help=each.help, is_flag=True, default=None)
     more: dict[str, Any] = {"multiple": True, "callback": _join} if each.key == "options" else {}
+    if each.form.is_repeated:
+        more = {"multiple": True, "callback": _list}
     return click.Option([f"--{each.name}", each.key], help=each.help, metavar=each.metavar, **more)
+
+
+def _list(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> list[str] | None:
+    return [*values] or None
 
 
 def _join(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> str | None:

@@ -8,7 +8,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, NewType, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
@@ -16,6 +16,9 @@ from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
+
+Pattern = NewType("Pattern", str)
+"""A regular expression."""
 
 METAVAR_MAX = 24
 """The maximum length of a list of possible values in the help. Longer lists are not shown."""
@@ -49,6 +52,8 @@ class Form(msgspec.Struct, frozen=True):
     metavar: str = ""
     choices: tuple[Any, ...] = ()
     """All possible values, if there are only a few."""
+    is_repeated: bool = False
+    """Whether each item needs a flag of its own, because it may contain commas."""
 
 
 class Option(Help, frozen=True, kw_only=True):
@@ -278,6 +283,13 @@ def _text(value: Any) -> str:
     raise ValueError("write a name")
 
 
+def _patterns(value: Any) -> tuple[str, ...] | None:
+    several = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
+    if not all(isinstance(each, str) and each for each in several):
+        raise ValueError("write a regular expression in quotes, or a list of them")
+    return tuple(map(str, several)) or None
+
+
 def _names(value: Any) -> tuple[str, ...]:
     """Reads names from `a,b` or a list. `none` means no names."""
     if isinstance(value, str):
@@ -359,6 +371,7 @@ FORMS: dict[Any, Form] = {
     bool: Form(_switch),
     str: Form(_text, metavar="NAME"),
     tuple[str, ...]: Form(_names, lambda names: list(names) or "none", "NAMES"),
+    tuple[Pattern, ...]: Form(_patterns, list, "REGEX", is_repeated=True),
     tuple[int, ...]: Form(_integers, list, "COUNTS"),
     tuple[tuple[str, str | int | float | bool], ...]: Form(_pairs, dict),
     tuple[tuple[float, int], ...]: Form(

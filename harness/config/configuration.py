@@ -438,6 +438,8 @@ def own_flags(own: Mapping[str, str]) -> list[str]:
 def _flag(option: Option, value: Any) -> list[str]:
     if isinstance(value, bool):
         return [f"--{option.name}" if value else f"--no-{option.name}"]
+    if option.form.is_repeated:
+        return [f"--{option.name}={each}" for each in value or ()]
     text = option.text(value)
     return [f"--{option.name}", text] if text else []
 

@@ -10,7 +10,7 @@ import msgspec
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.options import Option
+from sunder.harness.common.options import Option, Pattern
 from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
@@ -89,6 +89,8 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         fail_fast=bool(settings.fail_fast),
         script=None if settings.faults is None else FaultScript(settings.faults),
         checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
+        alarm_lines=settings.alarm_lines or (),
+        known_lines=settings.known_lines or (),
         waive=settings.waive or (),
         nemesis_interval_seconds=settings.nemesis_interval_seconds,
         seed=secrets.randbits(31) if settings.seed is None else settings.seed,
@@ -119,6 +121,8 @@ def make_settings(test: Test) -> Settings:
         nemesis=test.families,
         faults=test.script and test.script.text,
         checkers=test.checker_names or None,
+        alarm_lines=tuple(map(Pattern, test.alarm_lines)) or None,
+        known_lines=tuple(map(Pattern, test.known_lines)) or None,
         waive=tuple(test.waive) or None,
         nemesis_interval_seconds=test.nemesis_interval_seconds
         or Timing.of(test.database).nemesis_interval_seconds,

@@ -4,7 +4,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.common.options import Help, Option
+from sunder.harness.common.options import Help, Option, Pattern
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 
@@ -182,6 +182,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     fail_fast: Annotated[
         bool | None, Help("stop at the first anomaly; docker: keep the nodes as they are then", by_file=True)
+    ] = None
+    alarm_lines: Annotated[
+        tuple[Pattern, ...] | None,
+        Help("a log line that fails the test; may be repeated", name="alarm-line", by_file=True),
+    ] = None
+    known_lines: Annotated[
+        tuple[Pattern, ...] | None,
+        Help("an alarm in a log that shall not count; may be repeated", name="known-line", by_file=True),
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()

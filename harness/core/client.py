@@ -88,6 +88,10 @@ class Client:
     0 means that each method limits its own time. If one does not, the run may never end."""
     guarantees: ClassVar[Mapping[str, Any]] = {}
     """What the database guarantees to this client, as in `Database.guarantees`."""
+    alarm_lines: ClassVar[tuple[str, ...]] = ()
+    """Regular expressions for log lines that fail the test, as in `sunder.Diagnostics`."""
+    known_lines: ClassVar[tuple[str, ...]] = ()
+    """Regular expressions for single alarms that are known, as in `sunder.Diagnostics`."""
     workloads: ClassVar[tuple[str, ...]] = ()
     """The names of the workloads that the client can run, the default first. By default, they follow from its methods."""
     system: ClassVar[str] = ""

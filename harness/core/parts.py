@@ -184,6 +184,10 @@ class Diagnostics(Part):
     logs: tuple[str, ...] = ()
     """Log files that sunder does not find itself, such as `("/srv/db/trace-*",)`. If `start` starts the database, the
     first one is read instead of its standard error or the journal, and must have no `*`."""
+    alarm_lines: tuple[str, ...] = ()
+    """Regular expressions for log lines that fail the test, such as `("checksum mismatch",)`."""
+    known_lines: tuple[str, ...] = ()
+    """Regular expressions for single alarms that are known, and do not count. They excuse no exit and no other line."""
     logs_only_bugs: bool = False
     """Whether every traceback and every disk error in a log is an alarm. Most databases also log harmless ones."""
     collect: tuple[str, ...] = ()

@@ -23,7 +23,7 @@ from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.inspector import Inspector
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.keys import Keys
-from sunder.harness.core.logs.alarms import record_alarms
+from sunder.harness.core.logs.watch import AlarmWatch
 from sunder.harness.core.nemesis import Nemesis
 from sunder.harness.core.parts import Diagnostics, Replication
 from sunder.harness.core.plan import Seeds, list_seeds, plan_faults, required_families
@@ -64,6 +64,7 @@ class Session:
     metrics: samples.Writer | None
     progress: Callable[[Progress], None] | None
     keys: Keys
+    alarms: AlarmWatch
     follower: Follower | None = None
     """The judge of a run that is judged while it lasts."""
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
@@ -132,12 +133,15 @@ class Session:
 
     @asynccontextmanager
     async def running_nodes(self) -> AsyncGenerator[None]:
-        """Starts the nodes, and stops them at the end. Records their metrics in between."""
+        """Starts the nodes, and stops them at the end. Records their metrics, exits and alarms in between."""
         sampling: list[Any] = []
         try:
             await self.world.start()
+            self.alarms.has_begun = True
+            if not self.test.world.simulated:
+                sampling.append(self.world.spawn(self.alarms.follow(), name="alarms"))
             if self.metrics is not None:
-                sampling = [
+                sampling += [
                     self.world.spawn(
                         samples.collect(self.world, node, self.metrics.take, self.test.time_ns),
                         name=f"metrics-{node}",
@@ -164,14 +168,13 @@ class Session:
             is_partial = True
             of_machine = isinstance(problem, NodeProblem)
             errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
-            if of_machine and self.processes:  # a crash of the database may have ended the run
-                with suppress(OSError, KeyError):  # some nodes may never have started
-                    self._record_alarms()
         else:
             errors += world.summary().errors
-            self._record_alarms()
         finally:
-            self._close(is_partial)
+            try:
+                self._record_alarms()
+            finally:
+                self._close(is_partial)
         summary = world.summary()
         known = {
             "software": dict(self.cluster.software),
@@ -191,7 +194,11 @@ class Session:
         )
 
     def _record_alarms(self) -> None:
-        record_alarms(self.cluster, self.nemesis.families, self.processes, self.recorder)
+        if self.processes:
+            self.alarms.finish(self.processes[-1])
+        elif self.alarms.has_begun:
+            with suppress(OSError):  # the error that has ended the run matters more
+                self.alarms.finish(None)
 
     def _close(self, is_partial: bool) -> None:
         if self.errors:
@@ -246,6 +253,7 @@ def open_session(
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,
+        alarms=AlarmWatch(cluster, families, recorder),
         follower=follower,
     )
 

@@ -65,6 +65,10 @@ class Test:
     By default, they follow from what the database guarantees."""
     waive: Sequence[str] = ()
     """The obligations that shall not count, such as `fault:clock`."""
+    alarm_lines: Sequence[str] = ()
+    """Regular expressions for log lines that fail the test, as in `sunder.Diagnostics`."""
+    known_lines: Sequence[str] = ()
+    """Regular expressions for single alarms that are known, as in `sunder.Diagnostics`."""
 
     time_seconds: float = 60.0
     """How long clients send operations and faults strike. The checks between rounds, and a slow machine, add to this."""
@@ -121,7 +125,7 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
-        for name in ("faults", "checkers", "waive", "reseed"):
+        for name in ("faults", "checkers", "waive", "reseed", "alarm_lines", "known_lines"):
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):

@@ -10,6 +10,7 @@ from sunder.harness.core.client import Node, has_leader, takes
 from sunder.harness.core.declaration import DAMAGES
 from sunder.harness.core.fault import CUSTOM_FAULTS, command_that_heals
 from sunder.harness.core.guarantees import Checks
+from sunder.harness.core.logs.declared import Declared
 from sunder.harness.core.parts import Backups, Deployment, Replication, Tolerance
 from sunder.harness.core.plan import list_targets
 from sunder.harness.core.test import Test
@@ -55,6 +56,7 @@ def _of_workload(test: Test) -> Iterator[str]:
 def _of_class(test: Test) -> Iterator[str]:
     """Yields the mistakes in the class of the database."""
     database, name = test.database, test.database.name
+    yield from Declared.of(test).problems()
     if problem := guarantees.problem_of_exits(database):
         yield problem
     for kind, names, known in (

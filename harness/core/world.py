@@ -21,7 +21,7 @@ from sunder.harness.core.client import Client
 from sunder.harness.core.progress import Progress
 from sunder.harness.core.transport import Transport
 from sunder.harness.judging.result import Recorded
-from sunder.history.alarms import Processes
+from sunder.history.alarms import Exit, Processes
 from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import NEVER, Generator
 from sunder.history.recorder import Recorder
@@ -292,6 +292,14 @@ class RunningWorld(Protocol):
 
     async def processes(self, *, recovered: bool) -> Processes:
         """Returns all exits so far. If the nodes should have `recovered`, also finds those that do not serve clients."""
+        ...
+
+    def list_exits(self) -> tuple[Exit, ...]:
+        """Returns the exits that have been noticed so far, without asking the nodes."""
+        ...
+
+    async def take_output(self, node: str) -> Output:
+        """Returns the text of all logs of a node, and its assertions, since the last call. The lines have no times."""
         ...
 
     def logs(self) -> dict[str, str]:

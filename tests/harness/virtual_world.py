@@ -11,7 +11,7 @@ from typing import Any
 
 from sunder.checkers.health.resources import Usage
 from sunder.harness.core.transport import Transport
-from sunder.harness.core.world import Summary, Support
+from sunder.harness.core.world import Output, Summary, Support
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history.cluster_state import ClusterState
 from sunder.nemeses.fault import Action, Evidence
@@ -138,6 +138,15 @@ class VirtualWorld:
 
     def support(self, family: str) -> Support:
         return Support(family, "a function of the test")
+
+    def list_exits(self) -> tuple[()]:
+        return ()
+
+    def output(self, node: str) -> Output:
+        return Output("")
+
+    async def take_output(self, node: str) -> Output:
+        return Output("")
 
     def logs(self) -> dict[str, str]:
         return {}

@@ -9,28 +9,36 @@ import re
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
 from sunder.checkers.health.crashes import TERMINATED, UNCAUGHT_EXITS
-from sunder.harness.core.cluster.cluster import Cluster
-from sunder.harness.core.guarantees import list_expected_exits
-from sunder.harness.core.logs import log_lines, stack_traces
-from sunder.harness.core.parts import Diagnostics
+from sunder.checkers.health.logs import quote_alarm
+from sunder.harness.core.logs import erlang, log_lines, stack_traces
+from sunder.harness.core.logs.declared import NOTHING, Declared
 from sunder.harness.core.world import Output
-from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match, Processes, Remark
-from sunder.history.recorder import Recorder
+from sunder.history.alarms import (
+    CONTROL,
+    CONTROL_LINE,
+    SHELL_NOTICE,
+    STARTING_CLUSTER,
+    Alarm,
+    Exit,
+    Match,
+    Remark,
+)
 
 MATCHES_MAX = 50
 """The maximum number of alarms of each kind that are recorded for each node."""
 
 EXCEPTIONS_MAX = 3
-"""The maximum number of handled exceptions that are recorded for each node. They are only examples."""
+"""The maximum number of lines of each kind in _EXAMPLES that are recorded for each log."""
+_EXAMPLES = ("exception", "known", "stack")
 
 TEXT_MAX = 240
 LINE_MAX = 600
-"""Patterns read only this many characters of a line, so that long lines take little time."""
+"""Patterns read only this many characters of a line, and the places after them that look like alarms."""
 TRACE_LINES_MAX = 40
 REPORT_LINES_MAX = 300
 GAP_LINES_MAX = 7
@@ -39,15 +47,17 @@ AFTERMATH_LINES_MAX = 15
 LAST_LINES = 10
 
 TRACEBACK = "Traceback (most recent call last):"
+_DEATH = "a process died of "
 
 _PATTERNS: dict[Alarm, str] = {
     "race": r"WARNING: (?:DATA RACE|ThreadSanitizer: data race)",
     "sanitizer": r"(?:ERROR|WARNING): \w+Sanitizer: |\.[a-zA-Z]+:\d+(?::\d+)?: runtime error: ",
     "recovered": r"\bpanic serving |(?i:\brecover(?:ed|ing)(?: from)?(?: a)? panic\b|\bpanic recovered\b"
-    r"|\bcaught (?:a )?panic\b)",
+    r"|\bcaught (?:a )?panic\b|\bobserved a panic\b|(?<!no )\bpanic (?:has )?occurred\b)",
     "thread": r"\bthread '.*' (?:\(\d+\) )?(?:panicked at|has overflowed its stack)|Exception in thread \""
     r"|Exception in thread .*:$|Uncaught exception in thread|Exception ignored in thread started by"
-    r"|\bUnhandledPromiseRejection|Exception in thread Thread\[|Exception occurred from thread ",
+    r"|\bUnhandledPromiseRejection|Exception in thread Thread\[|Exception occurred from thread "
+    r"|\bpanicked at (?:'.*', )?\S+\.rs:\d+|\btask \d+ panicked\b|\bJoinError::Panic\(",
     "assertion": r"\bAssertionError(?::|$| \[)|\bAssertion [`'‘\"(].*[`'’\")] failed|\bTRAP: [Ff]ailed ?Assert"
     r"|(?i:(?<!type )\bassert(?:ion)? fail(?:ed|ure)\b(?! (?:count|total))|\bfailing assertion: )|\] Check failed: "
     r"|\bInvariant failure|\bFatal assertion",
@@ -58,7 +68,8 @@ _PATTERNS: dict[Alarm, str] = {
     r"|\bdouble free or corruption|\b(?:got|terminated by|crashed by) signal:? (?:4|6|7|8|11)\b|\bPANIC:  "
     r"|^FATAL ERROR: .*heap out of memory|Crash dump is being written|Kernel pid terminated|^fatal runtime error: "
     r"|^(?:free|malloc|realloc|munmap_chunk|malloc_consolidate|mremap_chunk)\(\): |^Fatal glibc error: "
-    r"|(?:^|\t)D?PANIC\t|\blevel=d?panic\b"
+    r"|(?:^|\t)D?PANIC\t|\blevel=\"?(?i:d?panic)\b|^(?:PNC |PANI\[|\[D?PANIC])"
+    r"|\b(?i:panic)\b.{0,80}\bruntime error: |\[FATAL] .*\[backtrace="
     rf"|^corrupted (?:size vs\. prev_size|double-linked list)|{SHELL_NOTICE}",
 }
 _ALARMS: dict[Alarm, re.Pattern[str]] = {kind: re.compile(pattern) for kind, pattern in _PATTERNS.items()}
@@ -67,6 +78,9 @@ _GO_ALARM = re.compile(r"(?:^|\s)(?:panic|fatal error): ")
 """Matches an alarm only if a stack trace follows, because other programs use the same words for ordinary errors."""
 _GO_PANICKED = re.compile(r"(?:^|\s)(?:panic|runtime\.gopanic)(?:\(.*\))?$")
 """Matches the frame of a panic. It shows a recovered panic, whatever the message above the trace says."""
+_LOGGED_PANIC = re.compile(
+    r".{0,80}?(?:\b(?:ERROR|ERRO?|FATAL|CRIT\w*)\b\S*|level=(?:error|fatal))\s+(?:\S+[:\]]\s+)?(?:msg=\")?(?i:panic): "
+)
 _GOROUTINE = re.compile(r"goroutine \d+ .*\[.*\]:$")
 
 _SIGNAL = re.compile(
@@ -112,13 +126,14 @@ _SIGN = re.compile(
     "panic|fatal|assert|exception|traceback|sanitizer|data race|runtime error|segmentation|sig(?:nal|segv|abrt|bus|ill|fpe)"
     "|terminat|outofmemory|bug report|detected|double free|check failed|invariant|crash dump|overflowed|unhandledpromise"
     "|disk|no space|output error|read-only|enospc|eio|damaged|cannot recover|is broken|doubt|ends itself|could not start"
-    r"|\(\): |corrupted |aborted|bus error|illegal instruction"
+    rf"|\(\): |corrupted |aborted|bus error|illegal instruction|pnc |pani\[|{erlang.SIGN}"
 )
 """Matches the lower-case form of every line that a pattern above matches. This search is ten times as fast."""
 
 _COLOR = re.compile(r"\x1b\[[\d;]*m")
 _PREFIX = re.compile(
-    r"(?:[\w.-]+ *\| ?|\[[^]]{0,60}]:? |(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]:(?: |$)|std(?:out|err) [FP] )*"
+    r"(?:[\w.-]+ *\| ?|\[(?!D?PANIC]|FATAL])[^]]{0,60}]:? |<\d+\.\d+\.\d+>(?: |$)"
+    r"|(?:\w{3} [ \d]\d [\d:]{8} )?(?:\S+ )?[\w.-]+\[\d+]:(?: |$)|std(?:out|err) [FP] )*"
 )
 """Matches what supervisors and collectors put before each line."""
 _ADDRESS = re.compile(r"\b0x[0-9a-fA-F]{4,}\b")
@@ -130,6 +145,8 @@ class Findings(NamedTuple):
     matches: list[Match]
     left_out: int
     """The number of further alarms."""
+    controls: Counter[str]
+    """How often each file has the line of the control. The main log has no name."""
 
 
 def scan(
@@ -139,6 +156,7 @@ def scan(
     strict: bool = False,
     expected: Iterable[str] = (),
     exits: Iterable[Exit] = (),
+    declared: Declared = NOTHING,
 ) -> Findings:
     """Returns the alarms in a node's log, and the other lines that checkers need.
 
@@ -146,30 +164,33 @@ def scan(
     every traceback and every disk error is an alarm. `began_ns` is the wall-clock time at which the run began.
     """
     expected, exits = [*expected], [*exits]
-    matches, left_out = _scan(_Log(output, began_ns, strict), expected, exits)
-    for path, file in output.files.items():
-        more = _scan(_Log(file, began_ns, strict), expected, exits if file.is_stderr else ())
-        matches += [msgspec.structs.replace(each, file=path) for each in more.matches]
-        left_out += more.left_out
-    return Findings(matches, left_out)
+    matches, left_out, controls = list[Match](), 0, Counter[str]()
+    for path, file in {"": output, **output.files}.items():
+        log = _Log(file, began_ns, strict, declared)
+        found, more = _scan(log, expected, exits if file.is_stderr else ())
+        matches += [msgspec.structs.replace(each, file=path) for each in found]
+        left_out += more
+        controls[path] = log.controls
+    return Findings(matches, left_out, controls)
 
 
-def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> Findings:
+def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> tuple[list[Match], int]:
     last = [
         report for each in exits if (report := log.uncaught(each) if each.cause else log.last_before(each))
     ]
     fatal = {report.first for report in last if TRACEBACK in report.lines[0]}
     counts = Counter[str]()
     matches: list[Match] = []
-    for report in log.reports():
+    reports = [*log.reports()]
+    for report in (*reports, *log.find_declared(reports), *log.find_stacks([*reports, *last])):
         if report.kind == "exception" and report.first in fatal:  # the program has not survived it
             continue
         counts[report.kind] += 1
-        if counts[report.kind] <= (EXCEPTIONS_MAX if report.kind == "exception" else MATCHES_MAX):
+        if counts[report.kind] <= (EXCEPTIONS_MAX if report.kind in _EXAMPLES else MATCHES_MAX):
             matches.append(log.match(report))
     # Disk errors are left out of this number, because a full disk causes thousands of them.
-    left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in ("exception", "disk"))
-    return Findings([*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out)
+    left_out = sum(max(0, n - MATCHES_MAX) for kind, n in counts.items() if kind not in (*_EXAMPLES, "disk"))
+    return [*matches, *log.containing(expected), *map(log.match, last[:MATCHES_MAX])], left_out
 
 
 class _Report(NamedTuple):
@@ -184,25 +205,93 @@ class _Report(NamedTuple):
 
 
 class _Log:
-    def __init__(self, output: Output, began_ns: int | None, strict: bool) -> None:
-        self._lines = output.text.split("\n")
+    def __init__(self, output: Output, began_ns: int | None, strict: bool, declared: Declared) -> None:
+        self._lines: list[str] = output.text.split("\n")
         self._output = output
         self._began_ns = began_ns
         self._strict = strict
+        self._declared = declared
+        self.controls = output.text.count(CONTROL)
+        if self.controls:  # the database has not written these lines, but one of its own may surround them
+            self._lines = [line.replace(CONTROL_LINE, "").replace(CONTROL, "") for line in self._lines]
 
     def reports(self) -> Iterator[_Report]:
         end = 0
         fatal: _Report | None = None
+        previous: _Report | None = None
         for number, line in enumerate(self._lines):
             if number >= end and _SIGN.search(line.lower()) and (report := self._report(number, end)):
                 end = report.end
-                if fatal is None or not _is_aftermath(report, fatal):
+                if previous is not None and _is_same_death(report, previous):
+                    continue
+                previous = report
+                if self._is_known(report):
+                    end = self._find_next_alarm(report)
+                    yield report._replace(kind="known", end=end)
+                elif fatal is None or not _is_aftermath(report, fatal):
                     fatal = report if report.kind in ("assertion", "crash", "sanitizer") else fatal
                     yield report
+
+    def _is_known(self, report: _Report) -> bool:
+        """Only the message counts, with the frames that sunder prints beside it. Other lines may quote anything."""
+        if not self._declared.known:
+            return False
+        return self._declared.knows(report.text, self._lines[report.first], quote_alarm(self.match(report)))
+
+    def _find_next_alarm(self, known: _Report) -> int:
+        """Returns the end of a known report. An alarm that follows it at once is no part of it."""
+        for number in range(known.first + 1, known.end):
+            text = _unwrap_line(self._lines[number])[0]
+            is_alarm = self._kind(text) or _GO_ALARM.search(text) or _is_fatal(self._lines[number])
+            if is_alarm and text not in known.text:
+                return number
+        return known.end
+
+    def find_declared(self, reports: Sequence[_Report]) -> Iterator[_Report]:
+        """Yields the lines that the user has declared as alarms, unless one of these reports begins there."""
+        patterns = [*map(re.compile, self._declared.alarms)]
+        taken = {each.first for each in reports if each.kind not in ("exception", "disk")}
+        for number, written in enumerate(self._lines if patterns else ()):
+            forms = (_COLOR.sub("", written), *_unwrap_line(written))
+            if number not in taken and any(each.search(form) for each in patterns for form in forms):
+                kind = "known" if self._declared.knows(*forms[:2]) else "declared"
+                yield _Report(kind, forms[1] or forms[0], [*forms[1:]], number, number + 1)
+
+    def find_stacks(self, reports: Sequence[_Report]) -> Iterator[_Report]:
+        """Yields the stack traces that belong to none of these reports, each only once."""
+        taken = {number for each in reports for number in range(each.first, each.end + 1)}
+        seen: set[str] = set()
+        for first, end in stack_traces.find_runs(self._lines, _unwrap_line):
+            if not taken.isdisjoint(range(first, end)):
+                continue
+            above = max(0, first - 2)
+            lines = [part for line in self._lines[above:end][:TRACE_LINES_MAX] for part in _unwrap_line(line)]
+            frames = [i for i, line in enumerate(lines) if stack_traces.is_like_frame(line)]
+            if len(frames) < 2 or any(
+                _EXCEPTION.match(each) or erlang.HEADING.search(each) for each in lines
+            ):
+                continue
+            top = next((i for i in reversed(range(frames[0])) if lines[i].strip()), frames[0])
+            if (name := clean_text("".join(lines[i] for i in frames[:2]))) not in seen:
+                seen.add(name)
+                kind = "known" if self._declared.knows(lines[top]) else "stack"
+                yield _Report(kind, lines[top], lines[top:], first, end)
+
+    def _find_death(self, first: int) -> _Report:
+        """Returns the report about a process of Erlang whose heading is in this line."""
+        lines = _unwrap_line(self._lines[first])
+        lines = lines[next(i for i, each in enumerate(lines) if erlang.HEADING.search(each)) :]
+        own = len(lines)
+        lines += [_unwrap_line(line)[0] for line in self._lines[first + 1 : first + REPORT_LINES_MAX]]
+        reason, is_bug, size = erlang.read_death(lines)
+        kind, end = "thread" if is_bug else "exception", first + 1 + max(0, size - own)
+        return _Report(kind, f"{_DEATH}{reason}", lines[:size], first, end)
 
     def _report(self, first: int, unused: int) -> _Report | None:
         """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
         parts = _unwrap_line(self._lines[first])
+        if any(map(erlang.HEADING.search, parts)):
+            return self._find_death(first)
         text = next(filter(self._kind, parts), "")
         kind = self._kind(text)
         if _is_fatal(self._lines[first]):
@@ -216,6 +305,8 @@ class _Log:
                 return _Report("crash", next(filter(_GO_ALARM.search, parts)), lines, first, end)
         if kind is None and any(map(_GO_PANICKED.search, parts)):
             return self._find_panic_report(first, unused)
+        if kind is None and _is_logged_panic(self._lines[first], parts[0]):
+            kind, text = "recovered", parts[0]
         if kind is None:
             return None
         if kind in ("disk", "exception"):
@@ -254,6 +345,8 @@ class _Log:
             kind = self._kind(parts[0])
             is_alarm = kind not in (None, "exception")
             if is_alarm and not _continues(lines, parts[0], kind, has_frames):
+                break
+            if erlang.HEADING.search(parts[0]) or (TRACEBACK in parts[0] and has_frames):
                 break
             if number - end > GAP_LINES_MAX or (self._strict and log_lines.moment(self._lines[number])):
                 break
@@ -369,17 +462,17 @@ class _Log:
     def match(self, report: _Report) -> Match:
         at_ns, between_ns = self._time(report.first)
         if report.kind == "exception":
-            return Match(report.first + 1, report.kind, _clean_text(report.text), at_ns, between_ns)
+            return Match(report.first + 1, report.kind, clean_text(report.text), at_ns, between_ns)
         frames = stack_traces.own_frames(report.lines, is_race=report.kind == "race")
-        trace = [_clean_text(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
+        trace = [clean_text(line.expandtabs(4)) for line in report.lines[:TRACE_LINES_MAX]]
         return Match(
             report.first + 1,
             report.kind,
-            _clean_text(report.text.strip()),
+            clean_text(report.text.strip()),
             at_ns,
             between_ns,
-            where=_clean_text(", ".join(map(str, frames))),
-            origin=_clean_text(", ".join(dict.fromkeys(frame.name for frame in frames))),
+            where=clean_text(", ".join(map(str, frames))),
+            origin=clean_text(", ".join(dict.fromkeys(frame.name for frame in frames))),
             trace=tuple(trace) if len(trace) > 1 else (),
         )
 
@@ -404,6 +497,26 @@ def _is_mention(line: str, text: str, lines: list[str]) -> bool:
     return bool(_CALM.match(line) and _MENTION.search(text)) and not has_frames
 
 
+def _is_logged_panic(line: str, text: str) -> bool:
+    """Whether a logger reports a panic in a field, or as an error whose message `text` begins with this word."""
+    fields = _fields(line)
+    if any(isinstance(fields.get(name), str) and fields[name] for name in ("panic", "panic.payload")):
+        return True
+    return not (fields or _CALM.match(line)) and bool(_LOGGED_PANIC.match(text))
+
+
+def _is_same_death(report: _Report, previous: _Report) -> bool:
+    """Whether Erlang reports a death for the second time: first as that of a server, and then as that of a process."""
+    return (
+        report.text.startswith(_DEATH)
+        and previous.text.startswith(_DEATH)
+        and "Reason for" in previous.lines[0]
+        and "Reason for" not in report.lines[0]
+        and report.kind == previous.kind
+        and erlang.list_frames(report.lines)[:1] == erlang.list_frames(previous.lines)[:1]
+    )
+
+
 def _is_aftermath(report: _Report, fatal: _Report) -> bool:
     """Whether a report only names the signal with which a program ends itself after the alarm `fatal`."""
     is_near = report.first - fatal.end <= AFTERMATH_LINES_MAX
@@ -425,16 +538,19 @@ def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_fra
     )
 
 
-_FIELDS = ("msg", "message", "log", "panic", "error", "err")
-_TRACES = ("stacktrace", "stack", "stack_trace", "exception", "exc_info", "traceback", "trace")
+_LEVELS = ("level", "lvl", "severity", "log.level", "@level", "L")
+_FIELDS = ("msg", "message", "@message", "MESSAGE", "M", "log", "panic", "panic.payload", "error", "err")
+_TRACES = ("stacktrace", "stack", "stack_trace", "exception", "exc_info", "traceback", "trace", "backtrace")
 
 
 def _fields(line: str) -> dict[str, Any]:
     """Returns the fields of a line in JSON, or an empty dict."""
     try:
-        return msgspec.json.decode(line[line.index('{"') :], type=dict[str, Any])
+        fields = msgspec.json.decode(line[line.index('{"') :], type=dict[str, Any])
     except (ValueError, RecursionError):
         return {}
+    inner = fields.get("fields")  # Rust's `tracing` puts the message there
+    return fields | cast("dict[str, Any]", inner) if isinstance(inner, dict) else fields
 
 
 def _is_fatal(line: str) -> bool:
@@ -442,7 +558,8 @@ def _is_fatal(line: str) -> bool:
     fields = _fields(line)
     # For PostgreSQL, FATAL ends only one session.
     is_of_session = fields.get("error_severity") == "FATAL"
-    return str(fields.get("level")).lower() in ("panic", "dpanic", "fatal") and not is_of_session
+    levels = {str(fields.get(name)).lower() for name in _LEVELS}
+    return bool(levels & {"panic", "dpanic", "fatal"}) and not is_of_session
 
 
 def _unwrap_line(line: str) -> list[str]:
@@ -455,11 +572,25 @@ def _unwrap_line(line: str) -> list[str]:
     fields = _fields(line)
     message = ": ".join(str(fields[name]).rstrip() for name in _FIELDS if fields.get(name))
     if any(name in fields for name in _FIELDS):
+        # The console format of zap has its level and its message before the fields.
+        before = _bare(line[: line.index('{"')])
+        message = f"{before}{message}" if _SIGN.search(before.lower()) else message
         text = "\n".join([message, *(fields[name] for name in _TRACES if isinstance(fields.get(name), str))])
     else:
         text = _bare(line)
         text = text.replace("\\n", "\n").replace("\\t", "\t") if "\\n\\t" in text else text
-    return [part[:LINE_MAX] for part in text.split("\n")]
+    return [piece for part in text.split("\n") for piece in _shorten(part)]
+
+
+def _shorten(line: str) -> Iterator[str]:
+    """Yields the beginning of a line, and the first later piece that has an alarm."""
+    yield line[:LINE_MAX]
+    for start in range(LINE_MAX // 2, len(line) - LINE_MAX // 2, LINE_MAX // 2):
+        piece = f"…{line[start : start + LINE_MAX]}…"
+        for pattern in _ALARMS.values() if _SIGN.search(piece.lower()) else ():
+            if found := pattern.search(piece):
+                yield piece[found.start() :]
+                return
 
 
 def _bare(line: str) -> str:
@@ -473,97 +604,7 @@ def _bare(line: str) -> str:
     return line
 
 
-def _clean_text(text: str) -> str:
+def clean_text(text: str) -> str:
     """Removes memory addresses, which differ from run to run, and cuts off long text."""
     text = "".join(each for each in _ADDRESS.sub("0x…", text.rstrip()) if each.isprintable())
     return text if len(text) <= TEXT_MAX else f"{text[: TEXT_MAX - 1]}…"
-
-
-class _Location(msgspec.Struct):
-    function: str = ""
-    file: str = ""
-    begin_line: int = 0
-
-
-class _Assertion(msgspec.Struct):
-    hit: bool
-    assert_type: str
-    message: str = ""
-    condition: bool = False
-    must_hit: bool = True
-    location: _Location | None = None
-    details: Any = None
-
-
-class _Event(msgspec.Struct):
-    antithesis_assert: _Assertion
-
-
-def assertions(lines: Sequence[tuple[str, int, int]]) -> tuple[list[Match], dict[str, bool]]:
-    """Reads the output of the Antithesis SDK. Each line has the earliest and the latest time at which it was written.
-
-    Returns the failed assertions, and says for each `sometimes` and `reachable` whether it happened.
-    """
-    failed: dict[tuple[str, int], Match] = {}
-    sometimes: dict[str, bool] = {}
-    for line, earliest_ns, latest_ns in lines:
-        try:
-            said = msgspec.json.decode(line, type=_Event).antithesis_assert
-        except (msgspec.MsgspecError, RecursionError):  # the SDK also writes other events
-            continue
-        is_reach = said.assert_type == "reachability"
-        if said.assert_type == "sometimes" or (is_reach and said.must_hit):
-            happened = said.hit and (said.condition or is_reach)
-            sometimes[said.message] = sometimes.get(said.message, False) or happened
-        elif said.must_hit and not is_reach:  # an `always` that is never reached has tested nothing
-            reached = f"a check of: {said.message}"
-            sometimes[reached] = sometimes.get(reached, False) or said.hit
-        if said.hit and (
-            not said.must_hit if is_reach else said.assert_type != "sometimes" and not said.condition
-        ):
-            at = said.location or _Location()
-            frame = stack_traces.Frame(at.function, at.file, str(at.begin_line))
-            details = f" {msgspec.json.encode(said.details).decode()}" if said.details else ""
-            text = _clean_text(f"{'reached' if is_reach else 'not true'}: {said.message}{details}")
-            where, between_ns = _clean_text(str(frame)) if at.file else "", (earliest_ns, latest_ns)
-            match = Match(0, "assertion", text, latest_ns, between_ns, where, _clean_text(said.message))
-            failed.setdefault((said.message, latest_ns), match)
-    return [*failed.values()], sometimes
-
-
-def record_alarms(
-    cluster: Cluster,
-    families: Sequence[str],
-    processes: Sequence[Processes],
-    recorder: Recorder,
-) -> None:
-    """Records the exits of the nodes' processes, and the alarms in their logs. Checkers read only the latest record."""
-    world, database = cluster.world, cluster.database
-    exits = [each for seen in processes for each in seen.exits]
-    for seen in processes:
-        recorder.observe("processes", seen)
-    began_ns = world.summary().began_ns
-    matches: dict[str, list[Match]] = {}
-    more: dict[str, dict[str, Any]] = {"left_out": {}, "unread": {}, "sometimes": {}}
-    nodes = {*world.nodes, *cluster.test.watched}
-    for node in sorted({*nodes, *cluster.assertions}):
-        output = world.output(node) if node in nodes else Output("")
-        found = scan(
-            output,
-            began_ns=began_ns,
-            strict=Diagnostics.of(database).logs_only_bugs,
-            expected=[each.log for each in list_expected_exits(database, families)],
-            exits=[each for each in exits if each.node == node],
-        )
-        failed, sometimes = assertions([*output.assertions, *cluster.assertions.get(node, ())])
-        if node in nodes or failed:
-            matches[node] = [*found.matches, *failed[:MATCHES_MAX]]
-        if left_out := found.left_out + len(failed[MATCHES_MAX:]):
-            more["left_out"][node] = left_out
-        if output.problem:
-            more["unread"][node] = output.problem
-        more["sometimes"] |= {
-            name: has or more["sometimes"].get(name, False) for name, has in sometimes.items()
-        }
-    meta: dict[str, Any] = {name: each for name, each in more.items() if each}
-    recorder.observe("logs", matches, **meta)

@@ -1,8 +1,10 @@
 """Reads stack traces of Go, Rust, C, C++, Java, Python and JavaScript, and finds the frames of a database's own code."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
+
+from sunder.harness.core.logs import erlang
 
 FRAMES_NAMED = 2
 """How many frames name a bug. One may be a helper that many callers share. With more, each caller would be a bug."""
@@ -78,6 +80,34 @@ _RAISES = re.compile(
 )
 """Matches the functions that only raise an alarm for their callers."""
 
+_ANY_PLACE = r"\.[a-zA-Z]{1,6}(?::|\(|\"?,? line |:line )\d|0x[0-9a-fA-F]{4,}\b(?!:)|at [\w.$<>`]+\("
+_HAS_PLACE = re.compile(_ANY_PLACE)
+_ANY_FRAME = re.compile(
+    rf"(?=\s|#\d|\[?\d{{1,3}}[]:.#]? |(?:at|from|Raised|Called) |\.?/|0x).*?(?:{_ANY_PLACE})"
+)
+
+
+def is_like_frame(line: str) -> bool:
+    """Whether a line may be a frame in any language: it begins as an item of a list, and names a place in the code.
+
+    >>> is_like_frame("\\tfrom db.rb:7:in `apply'"), is_like_frame("INFO db.go:7 ready")
+    (True, False)
+    """
+    return bool(_ANY_FRAME.match(line))
+
+
+def find_runs(lines: Sequence[str], unwrap: Callable[[str], list[str]]) -> Iterator[tuple[int, int]]:
+    """Yields the first line and the end of each group of lines that look like frames. `unwrap` removes prefixes."""
+    first = end = 0
+    for number, line in enumerate(lines):
+        if _HAS_PLACE.search(line) and any(map(is_like_frame, unwrap(line))):
+            if end and number > end + 2:  # a frame may also have its function, or its source
+                yield first, end
+                end = 0
+            first, end = first if end else number, number + 1
+    if end:
+        yield first, end
+
 
 def frame_at(lines: Sequence[str], number: int) -> Frame | None:
     """Returns the frame that ends in a line. Go and Rust print a frame in two lines."""
@@ -104,6 +134,8 @@ def own_frames(report: Sequence[str], *, is_race: bool = False) -> list[Frame]:
     >>> [str(frame) for frame in own_frames(trace)]
     ['log.go:7 in db.(*Log).Cut']
     """
+    if report and erlang.HEADING.search(report[0]):
+        return [Frame(*each) for each in erlang.list_frames(report)[:FRAMES_NAMED]]
     # A message that names its place comes first, so that the bug has the same name with and without a stack trace.
     named = next(filter(None, (_first(_IN_MESSAGE, line) for line in report[:3])), None)
     if named and _is_own(named):

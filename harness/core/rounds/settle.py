@@ -4,11 +4,11 @@ The victims are asked first, because a node that has just come back is the most 
 waits for service, compares all members, and reads the keys of this round and some older ones.
 """
 
+from sunder.harness.common import limits
 from sunder.harness.core.guarantees import compares_replicas
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Tolerance
-from sunder.harness.core.rounds.alarm_watch import AlarmWatch
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
@@ -37,7 +37,6 @@ class Examiner:
         self._session, self._load = session, load
         self._patience_ns = PATIENCE_NS
         self._stopwatch: Stopwatch | None = None
-        self._alarms = AlarmWatch(session)
 
     async def settle(self, participant: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
@@ -46,8 +45,25 @@ class Examiner:
         session.keys.end_round()
         if problem:
             load.end_early(f"after round {load.rounds}, {problem}")
-        elif session.test.fail_fast and session.follower and await self._alarms.find_anomaly():
+        elif session.test.fail_fast and session.follower and await self._find_anomaly():
             session.stopping.set()
+        elif session.test.world.simulated and session.follower:  # real nodes are watched all the time
+            await session.alarms.look()
+
+    async def _find_anomaly(self) -> str:
+        """Returns the first anomaly of the run so far, or "". It may be a crash or an alarm."""
+        session, follower = self._session, self._session.follower
+        assert follower is not None
+        await session.world.processes(recovered=False)
+        await session.alarms.look()
+        if session.alarms.has_news:
+            session.alarms.has_news = False
+            session.journal.flush()
+            if session.test.world.simulated:  # a thread would not be deterministic
+                follower.judge_nodes()
+            else:
+                await limits.in_thread(None, follower.judge_nodes)
+        return follower.anomaly
 
     async def _examine(self, participant: Participant) -> str:
         """Returns why the run cannot go on, or ""."""

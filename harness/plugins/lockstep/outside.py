@@ -68,13 +68,23 @@ def record(
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
+    def save_history() -> None:
+        if folder is not None:
+            _append_rest(exchange / "shared" / messages.RUN / run_files.HISTORY, folder / run_files.HISTORY)
+
     def hear(event: Event) -> None:
+        save_history()
         if progress is not None and isinstance(event, Progress):
             progress(event)
 
     with scratch.folder("lockstep") as exchange:
-        answer, end, job = _ask(world, test, exchange, hear)
+        try:
+            answer, end, job = _ask(world, test, exchange, hear)
+        except KeyboardInterrupt:
+            save_history()
+            raise
         if folder is not None:
+            save_history()
             own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
             shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
             shutil.copy(exchange / protocol.TRACE, folder)
@@ -85,6 +95,16 @@ def record(
         | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
     }
     return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment)
+
+
+def _append_rest(source: Path, copy: Path) -> None:
+    """Keeps a copy of a growing file up to date, so that an interrupted or killed run has its history."""
+    try:
+        with source.open("rb") as old, copy.open("ab") as new:
+            old.seek(new.tell())
+            shutil.copyfileobj(old, new)
+    except OSError:  # a part must not pass for the whole history, which `Recorded` has too
+        copy.unlink(missing_ok=True)
 
 
 def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:

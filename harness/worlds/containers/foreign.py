@@ -25,6 +25,7 @@ from sunder.harness.worlds.containers.engine import (
     RESTORE_S,
     DockerProblem,
     Engine,
+    ask_engine,
     call_async,
     end_guard,
     engine,
@@ -181,6 +182,16 @@ class ForeignContainers(Containers):
             except (docker.errors.DockerException, DockerProblem) as trouble:
                 self.unread[node] = str(trouble)
                 self.log(node).write_text(f"the engine could not read this log: {trouble}\n")
+
+    async def take_log(self, node: str) -> bytes:
+        """Asks the engine only for the new lines. Some may come twice."""
+        asked_ns, since = time.time_ns(), self._taken.get(node, self._began_ns) / 1e9
+        try:
+            new = await ask_engine(lambda api: api.logs(self._ids[node], since=since - POLL_S), COPY_S)
+        except docker.errors.DockerException:  # `collect` reports a log that cannot be read
+            return b""
+        self._taken[node] = asked_ns
+        return new
 
     def _log_of(self, api: Any, node: str) -> bytes:
         """Returns what the node's containers have printed, with a time before each line."""

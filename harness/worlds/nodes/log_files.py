@@ -73,6 +73,10 @@ class _File:
     """The last bytes that were copied. They show whether a file is still the same, under whichever name."""
     tried: int = 0
     """The size at which the file did not look like a log yet."""
+    taken: int = 0
+    """The number of lines that `take_text` has returned."""
+    rest: str = ""
+    """The last line, if it is not complete."""
     is_log: bool = False
     is_stderr: bool = False
     lines: list[str] = field(default_factory=list[str])
@@ -107,7 +111,7 @@ class LogFiles:
         """Returns the lines of each file by its path. Their times count from `zero_ns`."""
         return {
             path: Output(
-                "\n".join(file.lines),
+                "\n".join([*file.lines, *filter(None, [file.rest])]),
                 [
                     Written(line, earliest - zero_ns, latest - zero_ns)
                     for line, earliest, latest in file.times
@@ -115,8 +119,16 @@ class LogFiles:
                 is_stderr=file.is_stderr,
             )
             for path, file in self._files.items()
-            if file.lines
+            if file.lines or file.rest
         }
+
+    def take_text(self) -> str:
+        """Returns the lines of all files that were copied since the last call."""
+        lines: list[str] = []
+        for file in self._files.values():
+            lines += file.lines[file.taken :]
+            file.taken = len(file.lines)
+        return "".join(f"{line}\n" for line in lines)
 
     async def look(
         self,
@@ -273,6 +285,7 @@ class LogFiles:
             whole = content[: content.rfind(b"\n") + 1] or (
                 content if len(content) == READ_BYTES_MAX else b""
             )
+            file.rest = content[len(whole) :].decode(errors="replace").strip("\0")
             if not whole:
                 return
             lines = [each.decode(errors="replace") for each in whole.splitlines()]

@@ -48,6 +48,8 @@ class Provider:
         """The nodes whose logs `collect` could not read, with the reasons."""
         self.line_times: dict[str, list[int]] = {}
         """For each node whose log has the times of the engine: the wall-clock time of each line, in ns."""
+        self._taken: dict[str, int] = {}
+        """For each node, how far `take_log` has read."""
         self._supports: dict[str, Support] = {}
         self._changes: set[asyncio.Task[Any]] = set()
 
@@ -82,6 +84,17 @@ class Provider:
 
     async def copy_log(self, node: str) -> None:
         """Copies the node's log so far to this machine, if necessary. May be called after each round. Never raises."""
+
+    async def take_log(self, node: str) -> bytes:
+        """Returns what the node has printed since the last call. Raises OSError or NodeProblem."""
+        await self.copy_log(node)
+        if self.unread.pop(node, ""):  # only the last copy must be complete
+            return b""
+        with self.log(node).open("rb") as file:
+            taken = self._taken.get(node, 0)
+            file.seek(taken if taken <= self.log(node).stat().st_size else 0)
+            new, self._taken[node] = file.read(), file.tell()
+        return new
 
     async def collect(self, node: str) -> None:
         """Copies the node's log for the last time, and may close the node's shell. Never raises."""

@@ -69,6 +69,9 @@ SCRAPE_NS = 1_000_000_000
 LAST_ANSWER_S = 10.0
 """How long to wait for each node at the end of a run."""
 
+LAST_LOOK_S = 3.0
+"""How long a run that ends early looks for the last exits and alarms."""
+
 FRESH_S = 0.1
 """A fault needs no look at all processes if the last one has ended less than this time ago."""
 
@@ -125,6 +128,9 @@ class NodesWorld:
         self._transports = WeakKeyDictionary[NodeTransport, None]()
         self._noticing = asyncio.Lock()
         self._noticed = 0.0
+        self._has_looked_last = False
+        self._taken: dict[str, int] = {}
+        """For each node, the number of assertions that `take_output` has returned."""
         self._injections = 0
         """The number of injections in progress. The nemesis decides which may overlap (core/lanes.py)."""
         self._started_ns: int | None = None
@@ -312,6 +318,10 @@ class NodesWorld:
         self._processes.end_throttling(self._all)
         self._order.close()
         await self.provider.settle()
+        if self._started_ns is not None and not self._has_looked_last:
+            with contextlib.suppress(Exception):  # the clean-up must follow in any case
+                async with asyncio.timeout(LAST_LOOK_S):
+                    await from_each(self._watched.values(), partial(_notice_exits, is_last=True))
         if self._collection is not None and not is_interrupted:
             if self._collection.stops_nodes:
                 self._ended_ns = time.time_ns()
@@ -370,6 +380,11 @@ class NodesWorld:
         unread = dict(self.provider.unread)
         await asyncio.gather(*map(self.provider.copy_log, self._watched))
         self.provider.unread = unread  # only the last copy must be complete
+
+    async def take_output(self, node: str) -> Output:
+        running, log = self._watched[node], await self.provider.take_log(node)
+        new, self._taken[node] = running.assertions[self._taken.get(node, 0) :], len(running.assertions)
+        return Output(log.decode(errors="replace") + running.log_files.take_text(), assertions=new)
 
     def output(self, node: str) -> Output:
         path, running, zero_ns = self.provider.log(node), self._watched[node], self._started_ns or 0
@@ -460,11 +475,15 @@ class NodesWorld:
         for name, other in self._others.items():
             if down.get(name) == EXITED and [each.how for each in other.exits[-1:]] == ["exit status 0"]:
                 down[name], up[name] = "", "it had done its job"
+        self._has_looked_last = recovered
         return alarms.Processes(
-            tuple(self._convert_exit_times(each) for node in watched.values() for each in node.exits),
+            self.list_exits(),
             {name: problem for name in watched if (problem := down.get(name) or unseen[name])},
             up if recovered else msgspec.UNSET,
         )
+
+    def list_exits(self) -> tuple[alarms.Exit, ...]:
+        return tuple(self._convert_exit_times(each) for node in self._watched.values() for each in node.exits)
 
     def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
         """Returns an exit with the times of the run."""

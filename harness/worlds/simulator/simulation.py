@@ -177,6 +177,8 @@ class SimWorld:
         self.network = network = Network(self.loop, nodes, draws, self.trace)
         self.reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
         self.watcher = watch(self)
+        self._taken: dict[str, int] = {}
+        """For each node, the number of log lines that `take_output` has returned."""
         self._processes = {
             name: SimProcess(
                 machine,
@@ -325,20 +327,27 @@ class SimWorld:
             line += text.count("\n") + 1
         return Output(self._log(node), times)
 
-    async def processes(self, *, recovered: bool) -> alarms.Processes:
-        exits = (
+    async def take_output(self, node: str) -> Output:
+        lines = self.machines[node].log_lines
+        new, self._taken[node] = lines[self._taken.get(node, 0) :], len(lines)
+        return Output("".join(f"{text}\n" for _, text in new))
+
+    def list_exits(self) -> tuple[alarms.Exit, ...]:
+        return tuple(
             alarms.Exit(
                 node=node, how="" if cause else "it ended itself", running_ns=at_ns, at_ns=at_ns, cause=cause
             )
             for node, process in self._processes.items()
             for at_ns, cause in ((at_ns - self.started_ns, cause) for at_ns, cause in process.exits)
         )
+
+    async def processes(self, *, recovered: bool) -> alarms.Processes:
         down = {
             node: EXITED if machine.state == "dead" else "it does not answer"
             for node, machine in self.machines.items()
             if recovered and not (machine.state == "running" and machine.serving)
         }
-        return alarms.Processes(tuple(exits), down)
+        return alarms.Processes(self.list_exits(), down)
 
     def run(self, main: Coroutine[Any, Any, Any]) -> Any:
         """Runs `main`, seals the trace and closes the world."""

@@ -6,9 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.core.logs import alarms
+from sunder.harness.core.logs.assertions import read_assertions
+from sunder.harness.core.logs.declared import Declared
 from sunder.harness.core.world import Output, Written
 from sunder.history.alarms import Exit, Match
 
@@ -231,7 +234,7 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
         said = {"message": message, "assert_type": kind, "hit": True, "condition": False, **fields}
         return json.dumps({"antithesis_assert": said}), 1, 2
 
-    failed, sometimes = alarms.assertions(
+    found = read_assertions(
         [
             ('{"antithesis_sdk": {}}', 1, 2),
             line("declared", "always", hit=False),
@@ -245,10 +248,9 @@ def test_the_antithesis_sdk_raises_an_alarm_only_for_assertions_that_were_hit_an
             line("common", "sometimes"),
         ]
     )
-    assert [each.text for each in failed] == ["not true: broken", "reached: unreachable"]
-    checks = {name: sometimes.pop(name) for name in [*sometimes] if name.startswith("a check of: ")}
-    assert sometimes == {"reachable": True, "rare": False, "common": True}
-    assert (checks["a check of: broken"], [*checks.values()].count(False)) == (True, 1)
+    assert [each.text for each in found.failed] == ["not true: broken", "reached: unreachable"]
+    assert found.sometimes == {"reachable": True, "rare": False, "common": True}
+    assert found.always == {"declared": False, "holds": True, "broken": True}
 
 
 def test_the_history_ends_with_the_errors_of_the_logs() -> None:
@@ -269,3 +271,76 @@ def test_a_bug_that_only_the_log_shows_is_found() -> None:
     job = Job(resolve({"mutant": "count-what-is-gone", "preset": "handoff-only", "seed": 1}))
     [result] = list(run_jobs([job], 1))
     assert [f.split("/")[:2] for f in result.result.fingerprints] == [["logs", "traceback"]]
+
+
+ERLANG = Path(__file__).parents[2] / "cases" / "inputs" / "erlang-process-dies"
+
+
+@pytest.mark.parametrize(
+    "wrap", [*WRAPPERS.values(), lambda line: f"2026-01-02 03:04:05.123456+00:00 [error] <0.79.0> {line}"]
+)
+def test_both_reports_of_erlang_are_one_alarm(wrap: Callable[[str], str]) -> None:
+    alarm, healthy = (
+        scan("\n".join(map(wrap, (ERLANG / f"{name}.txt").read_text().splitlines())))
+        for name in ("alarm", "healthy")
+    )
+    assert [(each.kind, each.origin) for each in alarm] == [("thread", "shelf:commit, shelf:handle_cast")]
+    assert [each.kind for each in healthy] == ["exception"]
+
+
+@pytest.mark.parametrize(
+    ("text", "kind"),
+    [
+        ("Error in process <0.8.0> with exit value:\n{{badmatch,7},[{a,b,0,[]}]}", "thread"),
+        ("Error in process <0.8.0> with exit value:\n{{badmatch,{error,closed}},[{a,b,0,[]}]}", "exception"),
+        ("** Reason for termination = error:function_clause\n** Callback modules = [ra]", "thread"),
+        ("** Reason for termination ==\n** {function_clause,[{a,b,[nodedown],[]}]}", "thread"),
+        ("    exception exit: {timeout,{gen_server,call,[a,badarg]}}", "exception"),
+        ("[error] GenServer Shelf terminating\n** (KeyError) key :a not found", "thread"),
+        ('{"level":"ERROR","fields":{"message":"A panic occurred","panic.payload":"no term"}}', "recovered"),
+        ('{"level":"error","msg":"handler failed","panic":"no term"}', "recovered"),
+        ('{"severity":"PANIC","message":"no term"}', "crash"),
+        ('2026-01-02T03:04:05.000Z\tDPANIC\tno term\t{"error": "none"}', "crash"),
+        ("2026-01-02T03:04:05Z ERROR db: panicked at src/log.rs:7:9: no term", "thread"),
+        ("2026-01-02T03:04:05Z ERROR raft: panic: no term", "recovered"),
+        ("2026-01-02T03:04:05Z [ERROR] panic: no term", "crash"),
+        ("E0102 03:04:05.000000 1 runtime.go:79] Observed a panic: no term", "recovered"),
+        ('[2026/01/02 03:04:05.000 +00:00] [FATAL] [lib.rs:4] ["no term"] [backtrace="0: a"]', "crash"),
+        ("state " * 300 + "assertion failed: size > 0", "assertion"),
+        ("Boom\n   at Db.Apply() in /src/Db.cs:line 7\n   at Db.Run() in /src/Db.cs:line 9", "stack"),
+        ('{"level":"info","msg":"options","panic":false}', ""),
+        ("INFO a.go:7 ready\nINFO a.go:8 leading\nINFO a.go:9 no panic occurred", ""),
+    ],
+)
+def test_a_death_or_a_panic_is_found_behind_a_logger(text: str, kind: str) -> None:
+    assert " ".join(each.kind for each in scan(text)) == kind
+
+
+@pytest.mark.parametrize("other", ["assertion failed: size > 0", "Segmentation fault", "lost page"])
+def test_a_known_line_hides_no_alarm_that_follows_it(other: str) -> None:
+    text = "assertion failed: cache is warm\n" * (alarms.MATCHES_MAX + 1) + other
+    found = alarms.scan(Output(text), declared=Declared(["lost"], ["cache is warm"]))
+    assert ([each.text for each in found.matches if each.is_alarm], found.left_out) == ([other], 0)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "problem"),
+    [("panic", "unrelated alarms"), (".*", "every log line"), ("f(", "no regular expression")],
+)
+def test_a_known_line_must_name_one_line(pattern: str, problem: str) -> None:
+    with pytest.raises(UsageError, match=problem):
+        resolve(file={"known_lines": [pattern]})
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        '{"antithesis_assert": {"hit": tr',
+        '{"antithesis_assert": {"assert_type": "always"}}',
+        '{"antithesis_assert": {"assert_type": "always", "hit": true, "condition": null}}',
+        '{"assert_type": "always", "hit": true, "condition": false}',
+    ],
+)
+def test_an_assertion_that_cannot_be_read_is_a_problem(line: str) -> None:
+    [problem] = read_assertions([(line, 1, 2), ("", 1, 2)]).problems
+    assert line in problem

@@ -20,7 +20,6 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES, MissingDriver
-from sunder.harness.core.world import Output
 from sunder.harness.worlds.nodes.programs import Programs
 from sunder.history.alarms import Processes
 
@@ -80,9 +79,6 @@ class LocalWorld(VirtualWorld):
 
     async def stop(self) -> None:
         self._server.close()
-
-    def output(self, node: str) -> Output:
-        return Output("")
 
     async def processes(self, *, recovered: bool) -> Processes:
         return Processes((), {})

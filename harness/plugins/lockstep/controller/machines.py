@@ -152,6 +152,9 @@ class Machines(Provider):
         self.log(node).write_bytes(b"".join(line + b"\n" for line in lines))
         self.line_times[node] = [at_ns + offset_ns for at_ns in times]
 
+    async def take_log(self, node: str) -> bytes:
+        return ask("take_logs", node)
+
     def examine(self) -> dict[str, Support]:
         missing = () if self._knows_data() else SimulatedDisks.families
         return SUPPORTS | {family: Support(family, remedy=NO_DATA) for family in missing}

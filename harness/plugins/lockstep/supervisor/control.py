@@ -45,6 +45,8 @@ class Control:
     def __init__(self, kernel: Kernel, sandbox: Sandbox) -> None:
         self._kernel, self._sandbox, self._scheduler = kernel, sandbox, kernel.scheduler
         self._nodes = self._scheduler.nodes
+        self._taken = Counter[int]()
+        """For each log, the number of pieces that `take_logs` has returned."""
         self.jobs: list[Job] = []
         self._printed: list[Pieces] = []
         """The output of each job. All programs of a node share theirs."""
@@ -194,6 +196,15 @@ class Control:
     def read_log(self, name: str) -> Pieces:
         self._scheduler.notice_events()
         return self._logs[name]
+
+    def take_logs(self, name: str) -> bytes:
+        """Returns what a node has printed, or written to log files, since the last call."""
+        files = self._kernel.outputs.files.get(self._nodes[name], {}).values()
+        new = Pieces()
+        for pieces in (self._logs[name], *(each.pieces for each in files if each.is_log)):
+            new += pieces[self._taken[id(pieces)] :]
+            self._taken[id(pieces)] = len(pieces)
+        return b"".join(piece for _, piece in new)
 
     def list_written(self, name: str, with_content: bool) -> list[tuple[str, int, bool, Pieces | None]]:
         """Returns the files that a node has written: the path, the last time, whether it is stderr, and None for data."""

@@ -1,0 +1,95 @@
+"""Alarms reach the verdict, wherever a node writes them and however its run ends."""
+
+import json
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from case_folders import copy_case, select_obligations
+from commands import environment
+from containers import node_image
+
+from sunder.history.journal import read_journal
+
+pytestmark = pytest.mark.docker
+
+NIGHT = pytest.mark.nightly
+WORLDS = [pytest.param(each, marks=NIGHT) for each in ("docker", "lockstep")]
+
+COMMON = "--compose compose.yaml --seed 1 --nemesis none --recovery-time 5s --concurrency 3"
+RUN = f"run --client kv.py {COMMON} --time 2s"
+TEMPLATE = f"run --system antithesis {COMMON} --time 1s"
+
+
+@NIGHT
+@pytest.mark.parametrize(("log", "verdict"), [("alarm", "invalid"), ("healthy", "valid")])
+def test_a_process_of_erlang_may_die_only_of_a_lost_peer(tmp_path: Path, log: str, verdict: str) -> None:
+    result = copy_case(tmp_path, "erlang-process-dies").judge(RUN.replace("kv.py", "client.py"), LOG=log)
+    assert result["verdict"] == verdict
+    assert ("function_clause (shelf.erl:8 in shelf:commit" in result["message"]) == (log == "alarm")
+
+
+@pytest.mark.parametrize("world", [WORLDS[0], "lockstep"])
+def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "log-lines")
+    with (tmp_path / "kv.py").open("a") as file:
+        file.write('\n    known_lines = ("of the cache",)\n')
+    ended = case.sunder(
+        f"{RUN} --world {world} --alarm-line 'bad sum, .* page' --alarm-line corrupt",
+        LINE="bad sum, in a page of the cache\nbad sum, in page 7\nno method\n\tfrom a.rb:7\n\tfrom b.rb:9",
+    )
+    printed = " ".join(ended.stdout.split())
+    assert ended.returncode == 1, ended.stderr
+    assert "Declared alarm: db1 logged" in printed and "s: bad sum, in page 7" in printed
+    assert "a known line of db1: bad sum, in a page of the cache" in printed
+    assert "'--alarm-line=bad sum, .* page' --alarm-line=corrupt" in printed
+    report = tmp_path / printed.partition(" report ")[2].split()[0]
+    for text in (printed, report.read_text()):
+        assert "no method | from a.rb:7 | from b.rb:9" in text
+
+
+@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGKILL])
+def test_a_run_that_is_stopped_keeps_its_crash(tmp_path: Path, world: str, stop: signal.Signals) -> None:
+    case = copy_case(tmp_path, "interrupted-soak-forgets-a-crash")
+    words = [
+        sys.executable,
+        "-m",
+        "sunder",
+        *shlex.split(f"{RUN} --time 1h --world {world} --runs runs --json"),
+    ]
+    variables = environment(BASE=node_image())
+    with subprocess.Popen(words, cwd=tmp_path, env=variables, stdout=subprocess.PIPE) as run:
+        try:
+            while run.poll() is None and not any(
+                each.stat().st_size and read_journal(each).select_observations("processes")
+                for each in tmp_path.glob("runs/latest/history.*")
+            ):
+                time.sleep(0.5)
+        finally:
+            run.send_signal(stop)
+        printed = run.communicate()[0]
+    for result in [
+        case.judge("check runs/latest"),
+        *([json.loads(printed)] if stop == signal.SIGINT else []),
+    ]:
+        assert result["verdict"] == "invalid"
+        assert "index out of range (store.go:41" in select_obligations(result, "broken")["node:db1"]
+
+
+@NIGHT
+def test_an_always_that_is_never_reached_is_open(tmp_path: Path) -> None:
+    result = copy_case(tmp_path, "template-always-never-reached").judge(TEMPLATE)
+    assert result["verdict"] == "unknown"
+    assert [*select_obligations(result, "open")] == ["assertion:writes are kept"]
+
+
+@NIGHT
+def test_an_assertion_counts_although_its_location_has_a_null(tmp_path: Path) -> None:
+    result = copy_case(tmp_path, "template-assertion-with-null-field").judge(TEMPLATE)
+    assert result["verdict"] == "invalid"
+    assert "not true: writes are kept (finally_check:2)" in result["message"]
