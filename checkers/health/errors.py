@@ -26,15 +26,14 @@ OBLIGATION = "errors"
 JUDGED, OPEN, UNSERVED, CONFLICT = "judged", "open", "not yet served", "conflict"
 """The accounts besides those of the families of faults."""
 
-READS = frozenset({"get", "read", "poll", "watch", "balances", "txn that only reads"})
+PLAIN_READS = ("get", "read", "poll", "watch")
+READS = (*PLAIN_READS, "balances", "txn that only reads")
 """These operations end as `fail` even if they get no answer."""
 
 _CONFLICT = re.compile(
     r"serializ|conflict|contention|deadlock|abort|roll(ed )?back|retry|\block", re.IGNORECASE
 )
 """Matches the errors with which databases end a transaction because of another one."""
-
-CONTENDED = ("txn", "balances", "transfer", "insert", "cas")
 
 ADVICE = {
     CLIENT_EXITED: "Let the client answer with an error, and pass on whatever the database returns",
@@ -148,7 +147,7 @@ def _is_judged(op: Operation, kind: str) -> bool:
 def _is_conflict(op: Operation) -> bool:
     """Whether other clients are the cause: they hold the lock, or their transactions have won."""
     error = error_of(op)
-    is_named = op.f in CONTENDED and bool(_CONFLICT.search(error))
+    is_named = op.f not in PLAIN_READS and bool(_CONFLICT.search(error))
     return "connection" not in error.lower() and (is_named or op.f == "acquire")
 
 

@@ -58,6 +58,7 @@ SCENES = {
     "a standby refuses": ("not yet served", [ask(1, "standby", client=1)]),
     "clients contend": ("conflict", [ask(1, "contention", "cas", outcome="info")]),
     "an aborted connection is no conflict": ("open", [ask(1, "Connection aborted", "cas", outcome="info")]),
+    "two updates deadlock": ("conflict", [ask(1, "Deadlock found", "put", outcome="info")]),
     "a plain read has no conflicts": ("open", [ask(1, "please retry")]),
     "the fault comes later": ("open", [ask(0.5, "timeout"), KILL]),
     "the fault was refused": ("open", [fault(1, "kill", outcome="fail"), ask(2, "timeout")]),
