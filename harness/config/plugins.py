@@ -89,7 +89,7 @@ KINDS: dict[str, tuple[type[Any], MutableMapping[str, Any]]] = {
 """The base class and the registry of each kind of extension. Workloads name checkers, and databases name workloads."""
 
 
-def add(module: ModuleType) -> None:
+def add(module: ModuleType, *, replaces: bool = False) -> None:
     """Adds the classes and the models that a module defines. Raises UsageError if one of them is wrong."""
     source = Path(module.__file__).name if module.__file__ else module.__name__
     models = {name: thing for name, thing in vars(module).items() if isinstance(thing, Model)}
@@ -107,7 +107,7 @@ def add(module: ModuleType) -> None:
             "derived from sunder.Fault, sunder.Workload, sunder.Checker or sunder.World"
         )
     for each in classes:
-        register(each, source)
+        register(each, source, replaces=replaces)
     for command in commands:
         if command.name in COMMANDS.places:
             raise UsageError(f"{source}: the command {command.name!r} exists already: choose another name")
@@ -266,31 +266,35 @@ def register_test(test: Test) -> None:
         register(each, replaces=True)
 
 
-def load(name: str) -> ModuleType:
-    """Loads a plugin from a file, a module or a client program. Raises UsageError if it cannot be loaded."""
+def load(name: str, *, replaces: bool = False) -> ModuleType:
+    """Loads a plugin from a file, a module or a client program. Raises UsageError if it cannot be loaded.
+
+    With `replaces`, it takes the place of earlier plugins whose files or classes have the same names.
+    """
     path = Path(name)
     if program_plugins.is_program(name):
         entry = program_plugins.make_absolute(name)
         module = program_plugins.load(entry)
     elif path.suffix == ".py":
-        module = _run(name, lambda: _from_file(path))
+        module = _run(name, lambda: _from_file(path, replaces=replaces))
         entry = str(path.resolve())
     else:
         module = _run(name, lambda: importlib.import_module(name))
         entry = name
-    add(module)
+    add(module, replaces=replaces)
     # Use absolute paths, since worker processes may run in other directories.
     known = dict.fromkeys(entry if each == name else each for each in _list_plugins())
     # A program replaces an earlier one with the same name, as its database does.
     kept = [each for each in known if each == entry or not program_plugins.have_same_name(each, entry)]
-    escaped = (each.replace("%", "%25").replace(os.pathsep, "%3A") for each in dict.fromkeys([*kept, entry]))
-    os.environ[VARIABLE] = os.pathsep.join(escaped)
+    for database in databases_in(module) if replaces else ():
+        kept = [each for each in kept if each == entry or not _describes(each, database.name)]
+    _set_plugins(dict.fromkeys([*kept, entry]))
     return module
 
 
-def system_in(name: str) -> str:
+def system_in(name: str, *, replaces: bool = False) -> str:
     """Loads a plugin that describes one database, and returns the name for `--system`."""
-    found = databases_in(load(name))
+    found = databases_in(load(name, replaces=replaces))
     if len(found) != 1:
         raise UsageError(
             f"{name} describes {len(found)} databases: write one class derived from sunder.Client"
@@ -298,13 +302,15 @@ def system_in(name: str) -> str:
     return found[0].name
 
 
-def _from_file(path: Path) -> ModuleType:
+def _from_file(path: Path, *, replaces: bool) -> ModuleType:
     if not path.is_file():
         raise UsageError(f"there is no plugin {path}: give a Python file, or the name of a module")
     path = path.resolve()
     if str(path.parent) not in sys.path:
         sys.path.append(str(path.parent))  # the plugin may import modules from its directory
     importlib.invalidate_caches()
+    for name in sorted(_list_own_modules(path)):
+        _claim_module(name, path, replaces=replaces)
     found = importlib.util.find_spec(path.stem)
     if found is None or Path(found.origin or "").resolve() != path:
         raise UsageError(
@@ -315,6 +321,41 @@ def _from_file(path: Path) -> ModuleType:
         return sys.modules[path.stem]
     with own_files.watch_opens(_READ.setdefault(path, set())):
         return importlib.import_module(path.stem)
+
+
+def _list_own_modules(plugin: Path) -> set[str]:
+    """Returns the names of the modules in a plugin's folder that it needs, including its own."""
+    return {
+        file.relative_to(plugin.parent).parts[0].removesuffix(".py") for file in _follow_imports([plugin])
+    }
+
+
+def _claim_module(name: str, plugin: Path, *, replaces: bool) -> None:
+    """Makes Python import a module from this plugin's folder, and not from another folder of the user.
+
+    Raises UsageError if a loaded plugin needs the other module, unless this one `replaces` it.
+    """
+    found = importlib.util.find_spec(name) if "." not in name else None
+    places = [*(found.submodule_search_locations or [found.origin or ""])] if found else []
+    if not places or name in sys.stdlib_module_names:
+        return
+    other = Path(places[0]).parent.resolve()
+    entries = [i for i, each in enumerate(sys.path) if Path(each).resolve() == other]
+    is_installed = other.name in ("site-packages", "dist-packages") or name == "sunder"
+    if other == plugin.parent or is_installed:
+        return
+    for each in filter(_is_python_file, _list_plugins()):
+        if Path(each).resolve().parent == other and name in _list_own_modules(Path(each)):
+            if not replaces:
+                raise UsageError(
+                    f"{plugin} and {each} each need their own module {name}, but Python can load only one: rename one of them"
+                )
+            _set_plugins(kept for kept in _list_plugins() if kept != each)
+    for loaded in [each for each in sys.modules if each.partition(".")[0] == name]:
+        del sys.modules[loaded]
+    if entries and sys.path.index(str(plugin.parent)) > entries[0]:
+        sys.path.remove(str(plugin.parent))
+        sys.path.insert(entries[0], str(plugin.parent))
 
 
 def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
@@ -340,6 +381,12 @@ def _run(name: str, make: Callable[[], ModuleType]) -> ModuleType:
 
 def _list_plugins() -> list[str]:
     return [unquote(name) for name in os.environ.get(VARIABLE, "").split(os.pathsep) if name]
+
+
+def _set_plugins(names: Iterable[str]) -> None:
+    os.environ[VARIABLE] = os.pathsep.join(
+        each.replace("%", "%25").replace(os.pathsep, "%3A") for each in names
+    )
 
 
 def _is_python_file(name: str) -> bool:
@@ -376,8 +423,11 @@ def files() -> dict[Path, set[str]]:
 
     Maps each file to the names of the modules that it imports.
     """
+    return _follow_imports([Path(name) for name in _list_plugins() if _is_python_file(name)])
+
+
+def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
     found: dict[Path, set[str]] = {}
-    waiting = [Path(name) for name in _list_plugins() if _is_python_file(name)]
     while waiting:
         file = waiting.pop()
         if file not in found:
@@ -454,7 +504,7 @@ def requirements() -> tuple[str, ...]:
 def _imports(file: Path) -> set[str]:
     """Returns the names of the modules that a Python file imports, except sunder's. Leaves out the names of submodules."""
     found: set[str] = set()
-    for node in ast.walk(ast.parse(file.read_bytes())):
+    for node in ast.walk(ast.parse(file.read_bytes(), file)):
         match node:
             case ast.Import(names=names):
                 found |= {each.name.partition(".")[0] for each in names}
