@@ -392,3 +392,47 @@ def read_values(
         if at < 0 or (inside and text[skip_space(text, at, syntax)] != CLOSE):
             return False
     return True
+
+
+@kernel
+def _repeats(text: Uint8, asked: int, at: int, syntax: int) -> bool:
+    """Whether the value at `at` is the one at `asked`, with anything in place of each nil and each empty list."""
+    end = skip_value(text, asked, syntax)
+    while asked < end:
+        gap = asked + 2 if text[asked] == _OPEN and text[asked + 1] == CLOSE else REJECTED
+        if text[asked] == _NIL[0] and (_ENDS[text[asked - 1]] or text[asked - 1] == _COLON):
+            gap = nil_end(text, asked, syntax)
+        if gap > 0:
+            asked, at = gap, skip_value(text, at, syntax)
+        elif text[asked] == text[at]:
+            asked, at = asked + 1, at + 1
+        else:
+            return False
+        if at < 0:
+            return False
+    return bool(_ENDS[text[at]])
+
+
+@kernel
+def hash_forms(text: Uint8, syntax: int, requests: Int64, answers: Int64, forms: Int64) -> None:
+    """Gives each answer a number for its form. The number is odd if the answer does not repeat its request.
+
+    The form consists of the names of the event's fields. If the number is odd, the value without its digits counts too.
+    `requests` and `answers` have the positions of events that `read_events` has accepted.
+    """
+    for i in range(len(answers)):
+        at, form, differs = answers[i], 0, 1
+        while text[at] != _BRACE:
+            at += 1
+        at = skip_space(text, at + 1, syntax)
+        while text[at] != _UNBRACE:
+            end, begin = field(text, at, syntax)
+            after = skip_value(text, begin, syntax)
+            if equals(text, at + 1, end, _FIELDS[_VALUE]):
+                asked = value_of(text, requests[i], syntax)
+                differs = 0 if asked > 0 and _repeats(text, asked, begin, syntax) else 1
+                end = after if differs else end
+            for c in text[at:end]:
+                form = form if 48 <= c <= 57 else (form * 131 + int(c)) & (2**48 - 1)
+            at = next_item(text, after, syntax)
+        forms[i] = 2 * form + differs

@@ -205,6 +205,7 @@ def check(
     initial: Any = ...,
     nil_reads: str = "",
     operations: Mapping[str, str] = {},
+    value_field: str = "",
     checkers: Sequence[str] = (),
 ) -> Result:
     """Judges a history.
@@ -217,10 +218,12 @@ def check(
     `snapshot-isolation`, or the consistency level of sets, counters, banks and ids, such as `linearizable`. `initial` is the
     value that every register held before the test. By default, registers begin empty, or with what clients read first.
     `nil_reads` says what a read of None means: `empty` or `failed`. `operations` says what the names of operations
-    mean, such as `{"read-all": "read", "init": "ignore"}`.
+    mean, such as `{"read-all": "read", "init": "ignore"}`. `value_field` names the field that has the value, if values are maps.
     `checkers` names the checkers to run instead of the default ones.
     """
-    return _load_api().check(history, model, isolation, initial, nil_reads, operations, checkers)
+    return _load_api().check(
+        history, model, isolation, initial, nil_reads, operations, checkers, value_field=value_field
+    )
 
 
 def _load_api() -> Any:

@@ -110,7 +110,9 @@ def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
     given = dict(options)
     if (client := given.pop("client", None)) is not None:
         given["system"] = (
-            plugins.system_in(str(client)) if isinstance(client, str | Path) else database_of(client)
+            plugins.system_in(str(client), replaces=True)
+            if isinstance(client, str | Path)
+            else database_of(client)
         )
     return {**given, **{key: name(given[key]) for key in PLUGGABLE.values() if key in given}}
 
@@ -123,6 +125,8 @@ def check(
     nil_reads: str,
     operations: Mapping[str, str],
     checkers: Sequence[Any],
+    *,
+    value_field: str,
 ) -> Result:
     """Judges a history."""
     load_plugins()
@@ -131,7 +135,11 @@ def check(
         model = OWN_MODEL
     names = [each if isinstance(each, str) else _by_name({"checkers": each})["checkers"] for each in checkers]
     options = parse_options(
-        model=model or None, isolation=isolation or None, nil_reads=nil_reads or None, operations=operations
+        model=model or None,
+        isolation=isolation or None,
+        nil_reads=nil_reads or None,
+        operations=operations,
+        value_field=value_field,
     )
     if initial is not ...:
         options = msgspec.structs.replace(options, initial=initial)

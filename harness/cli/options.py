@@ -111,6 +111,7 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     @option(
         "--operations", "what the operations in the file mean, such as read-all=read,init=ignore", "PAIRS"
     )
+    @option("--value-field", "field that has the value, if values are maps with further fields", "NAME")
     @option(
         "--isolation",
         "level that transactions or objects must have, such as snapshot-isolation or linearizable  [default: depends on the data]",
@@ -118,17 +119,24 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     )
     @wraps(command)
     def collect_options(
+        *,
         form: str | None,
         model: str | None,
         initial: str | None,
         isolation: str | None,
         nil_reads: str | None,
         operations: str | None,
+        value_field: str | None,
         **rest: Any,
     ) -> int:
         from sunder.harness.judging.histories import parse_options
 
-        return command(options=parse_options(form, model, initial, isolation, nil_reads, operations), **rest)
+        return command(
+            options=parse_options(
+                form, model, initial, isolation, nil_reads, operations, value_field=value_field
+            ),
+            **rest,
+        )
 
     return collect_options
 

@@ -52,6 +52,8 @@ class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
     """What a read of nil from a register means: a value of NIL_READS."""
     meanings: dict[str, str] = {}
     """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
+    value_field: str = ""
+    """The field that has the value, if values are maps with further fields."""
     isolation: str = ""
     """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
     the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
@@ -68,6 +70,8 @@ def parse_options(
     isolation: str | None = None,
     nil_reads: str | None = None,
     operations: str | Mapping[str, str] | None = None,
+    *,
+    value_field: str | None = None,
 ) -> FormatOptions:
     """Reads the options of the command line. Raises UsageError for an unknown format, model or isolation level."""
     if format is not None and format not in (formats := (SUNDER, *catalog.formats_by_name())):
@@ -82,6 +86,7 @@ def parse_options(
     return FormatOptions(
         nil_reads=NIL_READS.get(nil_reads or "", ""),
         meanings=_parse_meanings(operations or {}, model),
+        value_field=(value_field or "").removeprefix(":"),
         isolation=isolation or "",
         format=format or "",
         model=model or "",
@@ -141,6 +146,7 @@ def read_history(
             initial=options.initial,
             nil_reads=options.nil_reads,
             meanings=options.meanings,
+            value_field=options.value_field,
             partial=partial,
         )
     except Malformed as problem:
@@ -192,6 +198,8 @@ def recorded_by_sunder(history: History, options: FormatOptions = GUESS) -> Read
         raise UsageError("sunder wrote this history and knows which reads failed: leave out --nil-reads")
     if options.meanings:
         raise UsageError("sunder wrote this history and knows its operations: leave out --operations")
+    if options.value_field:
+        raise UsageError("sunder wrote this history and knows its values: leave out --value-field")
     names: list[str] = []
     if options.model:
         if options.model not in models.MODELS:
@@ -224,6 +232,7 @@ def read_operations(operations: Any, options: FormatOptions) -> Reading:
             initial=options.initial,
             nil_reads=options.nil_reads,
             meanings=options.meanings,
+            value_field=options.value_field,
         )
     except (Malformed, TypeError) as problem:
         raise UsageError(f"the operations cannot be judged: {problem}") from None
@@ -379,8 +388,15 @@ def check_history(
     """Judges a history, by default with the checkers that suit it.
 
     If two readings fit the history and only one of them is invalid, the verdict is unknown, and names the option that
-    decides.
+    decides. So it is if the anomalies may come from a wrong guess.
     """
+    result = _check_readings(found, checkers, around, waived)
+    if found.excuse and result.verdict is Valid.INVALID:
+        return build_result(_leave_open(result.checks, found.excuse), found.history, reading=found)
+    return result
+
+
+def _check_readings(found: Reading, checkers: Sequence[str], around: Around, waived: Sequence[str]) -> Result:
     result, ambiguity = _check(found, checkers, around, waived), found.ambiguity
     is_invalid = result.verdict is Valid.INVALID
     if ambiguity is None or (ambiguity.is_weaker and not is_invalid):
@@ -423,7 +439,8 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
         decision = _leave_open(decision.checks, found.doubt)
     if found.dropped and decision.checks:
         first, *rest = decision.checks
-        said = short(printable("; ".join(filter(None, [first.not_judged, *sorted(found.dropped)]))))
+        unsaid = sorted(each for each in found.dropped if each not in decision.message)
+        said = short(printable("; ".join(filter(None, [first.not_judged, *unsaid]))))
         decision = msgspec.structs.replace(
             decision, checks=(msgspec.structs.replace(first, not_judged=said), *rest)
         )

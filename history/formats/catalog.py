@@ -72,6 +72,7 @@ def load_history(
     initial: Any = UNSET,
     nil_reads: str = "",
     meanings: Mapping[str, str] = {},
+    value_field: str = "",
     partial: bool = False,
 ) -> Reading:
     """Reads the history in a file from another tool. Raises Malformed if this fails. The message does not contain the file's name."""
@@ -88,6 +89,7 @@ def load_history(
             initial=initial,
             nil_reads=nil_reads,
             meanings=meanings,
+            value_field=value_field,
             folder=path.parent,
         )
 
@@ -145,6 +147,7 @@ def parse_history(
     initial: Any = UNSET,
     nil_reads: str = "",
     meanings: Mapping[str, str] = {},
+    value_field: str = "",
     folder: Path | None = None,
 ) -> Reading:
     """Reads the history in a file. `body` is the content of the file, and `folder` is the folder that contains it.
@@ -162,11 +165,13 @@ def parse_history(
         known = msgspec.structs.replace(known, nil_reads=nil_reads)
     try:
         body = known.rewritten(body)
-        if not meanings and compiled.worthwhile_for(body) and compiled.available():
+        if not (meanings or value_field) and compiled.worthwhile_for(body) and compiled.available():
             with contextlib.suppress(NoColumns):
                 reader = import_module(known.large)
                 return reader.read_columns(body, known, model=model, initial=initial)
-        found = interpret(known.read(body), known, model=model, initial=initial, meanings=meanings)
+        found = interpret(
+            known.read(body), known, model=model, initial=initial, meanings=meanings, value_field=value_field
+        )
         return msgspec.structs.replace(found, message=limits.printable(found.message))
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.

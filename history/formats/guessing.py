@@ -15,6 +15,8 @@ _FIRST = ("txn", "bank", "queue", "unique-ids", "log")
 
 _UNJUDGED = {"echo": "an echo service, which sunder cannot judge"}
 
+ASK_FOR_FIELD = "add `--value-field NAME` if one field of the maps is the value"
+
 _READS = frozenset({"read", "r", "get"})
 _LOOKS = _READS | {"dequeue", "drain", "acquire", "release"}
 """Operations whose invocations need no value, except perhaps a key."""
@@ -116,7 +118,7 @@ def misfit(events: Events, model: DataType) -> str:
     if model.checker != "linearizability" or not model.operations:
         return ""
     if _reads_by_field(events):
-        return "maps with a key but no clear value, which sunder cannot judge"
+        return f"maps with a key but no clear value, which sunder cannot judge; {ASK_FOR_FIELD}"
     of_keys = is_keyed(events, model)
     written: set[type[Any]] = set()
     shown: set[type[Any]] = set()
@@ -133,7 +135,7 @@ def misfit(events: Events, model: DataType) -> str:
             elif events.type[row] == "ok":
                 shown.add(cls)
     return (
-        "writes of single values and reads of lists or maps, which sunder cannot judge"
+        f"writes of single values and reads of lists or maps, which sunder cannot judge; {ASK_FOR_FIELD}"
         if shown - written
         else ""
     )
@@ -164,7 +166,7 @@ def _only_maps(events: Events) -> str:
             return ""
     found = [each for each in received if each is not None]
     return (
-        "single values that are returned as maps, which sunder cannot judge"
+        f"single values that are returned as maps, which sunder cannot judge; {ASK_FOR_FIELD}"
         if found and all(isinstance(each, dict) for each in found)
         else ""
     )

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple, cast
 from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.formats.events import Events, filled_fields, scalar
 from sunder.history.formats.notations import keep_version
+from sunder.history.history import Malformed
 
 _KEYS = ("key", "k")
 _VALUES = ("value", "val", "v")
@@ -23,6 +24,38 @@ class _Parts(NamedTuple):
     key: Any
     value: Any
     rest: Map
+
+
+def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
+    """Replaces each map that has this field with the field's value. A map keeps the fields that name its key.
+
+    Adds what else the answers contain to `dropped`. Raises Malformed if no map has the field.
+    """
+    requests = (row for row in events.clients() if events.type[row] == "invoke")
+    reads = [events.value[row] for row in requests if _OPERATIONS.get(events.f[row]) == "get"]
+    keys, rows = {*_KEYS, *(each for read in reads for each in filled_fields(read))} - {name}, set[int]()
+
+    def select(value: Any, row: int) -> Any:
+        if isinstance(value, list):
+            items = cast("list[Any]", value)
+            return type(items)(select(each, row) for each in items)
+        if not isinstance(value, dict):
+            return value
+        whole = cast("Map", value)
+        if name not in whole:
+            return {field: select(each, row) for field, each in whole.items()}
+        rows.add(row)
+        is_keyed = value is events.value[row] and "key" not in events.more.get(row, ())
+        needed = keys.union(_EXPECTED if _OPERATIONS.get(events.f[row]) == "cas" else ())
+        kept = {field: each for field, each in whole.items() if is_keyed and field in needed}
+        keep_version(events, row, {f: each for f, each in whole.items() if f not in (name, *kept)}, dropped)
+        content = select(whole[name], row)
+        return kept | {"value": content} if kept else content
+
+    for row in events.clients():
+        events.value[row] = select(events.value[row], row)
+    if not rows:
+        raise Malformed(f"no value is a map with the field :{name}; correct --value-field")
 
 
 def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:

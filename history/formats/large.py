@@ -38,8 +38,7 @@ from sunder.history.formats import edn
 from sunder.history.formats.data_types import DATA_TYPES, DataType, key_of
 from sunder.history.formats.events import SHUFFLED, Format, start_ns
 from sunder.history.formats.initial_values import unusual
-from sunder.history.formats.meaning import Reading, add_guarantee, interpret, translate
-from sunder.history.formats.notations import repeat_writes
+from sunder.history.formats.meaning import Reading, add_guarantee, doubt_guess, interpret, translate
 from sunder.history.history import Malformed
 from sunder.history.maps import NEMESIS, Values
 from sunder.history.maps import Events as Table
@@ -55,7 +54,7 @@ PROCESSES_MAX = 1 << 26
 """An upper limit for process numbers. Larger numbers would need too much memory."""
 
 SAMPLE_EVENTS = 1000
-"""The number of events to examine, to find out what the answers contain besides the values that the kernels read."""
+"""The ordinary readers examine this many events from the start, and one answer of each form."""
 
 FAILURES_MAX = 100
 """The maximum number of failed operations to examine. Their errors may say that a key was missing."""
@@ -130,7 +129,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     chosen = DATA_TYPES.get(next((m for m in fitting if asked and model in ("", m)), ""))
     if chosen is None:
         raise NoColumns("the compiled kernels do not support this model")
-    dropped = _find_dropped_parts(events, format, chosen)
+    dropped = _find_dropped_parts(events, format, chosen, is_guessed=not model)
     columns, keyed = columns_of(events, chosen)
     lines = ForeignLines(events, lambda part: translate(format.read(part), chosen, keyed=keyed))
     harness = tuple(lines.some(np.flatnonzero(~clients).tolist()))
@@ -162,18 +161,28 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     return msgspec.structs.replace(foreign, dropped=dropped)
 
 
-def _find_dropped_parts(events: Scanned, format: Format, model: DataType) -> frozenset[str]:
-    """Returns what the first answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
-    read = format.read
-    first = ForeignLines(events, lambda part: []).maps(range(min(SAMPLE_EVENTS, len(events.table.start))))
-    if model.name == "txn" and repeat_writes(read(first), set()):
-        raise NoColumns("the answers do not repeat the writes")
+def _find_dropped_parts(
+    events: Scanned, format: Format, model: DataType, *, is_guessed: bool
+) -> frozenset[str]:
+    """Returns what the answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
+    table, text = events.table, np.frombuffer(events.body, np.uint8)
+    answers = np.flatnonzero((table.kind == OK) & (table.process != NEMESIS) & (events.partner >= 0))
+    forms = np.zeros(len(answers), np.int64)
+    maps.hash_forms(text, events.syntax, table.start[events.partner[answers]], table.start[answers], forms)
+    if model.name == "txn" and (forms & 1).any():
+        raise NoColumns("an answer does not repeat the steps of its request")
+    examples = answers[np.unique(forms * len(events.fs) + table.f[answers], return_index=True)[1]]
+    rows = np.union1d(np.arange(min(SAMPLE_EVENTS, len(table.start))), examples)
+    rows = np.union1d(rows, events.partner[rows])
+    part = ForeignLines(events, lambda part: []).maps(rows[rows >= 0].tolist())
     try:
-        sample = interpret(read(first), format, model=model.name)
+        sample = interpret(format.read(part), format, model=model.name)
     except Malformed:
         raise NoColumns("the first events have an unusual form") from None
     if model.name != "txn" and "versions" in sample.history.header.guarantees[model.checker]:
         raise NoColumns("the kernels do not judge versions")
+    if is_guessed and doubt_guess(sample, [*sample.history.events]):
+        raise NoColumns("the first reads match no write")
     return sample.dropped
 
 

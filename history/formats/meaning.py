@@ -9,7 +9,7 @@ from typing import Any, cast
 import msgspec
 from msgspec import UNSET
 
-from sunder.history.formats import initial_values
+from sunder.history.formats import accounting, initial_values
 from sunder.history.formats.data_types import DATA_TYPES, DataType, Operation, data, key_of, plain
 from sunder.history.formats.edn import text_of
 from sunder.history.formats.events import (
@@ -23,8 +23,8 @@ from sunder.history.formats.events import (
     scalar_text,
     start_ns,
 )
-from sunder.history.formats.guessing import ask_for_meanings, guess, is_keyed, misfit
-from sunder.history.formats.keyed_maps import unwrap_keyed_maps
+from sunder.history.formats.guessing import ASK_FOR_FIELD, ask_for_meanings, guess, is_keyed, misfit
+from sunder.history.formats.keyed_maps import select_value_field, unwrap_keyed_maps
 from sunder.history.formats.notations import as_numbers, field, rename_operations, returns_text, usual
 from sunder.history.formats.several_keys import as_transactions
 from sunder.history.history import History, Malformed
@@ -70,6 +70,8 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     ambiguity: Ambiguity | None = None
     doubt: str = ""
     """The reason why this interpretation may be wrong, or "". With a reason, a valid verdict becomes unknown."""
+    excuse: str = ""
+    """The reason why its anomalies may come from a wrong guess, or "". With a reason, an invalid verdict becomes unknown."""
     dropped: frozenset[str] = frozenset()
     """Describes each part of the file's answers that no checker sees."""
 
@@ -91,18 +93,27 @@ class Ambiguity(msgspec.Struct, frozen=True):
 
 
 def interpret(
-    events: Events, format: Format, *, model: str = "", initial: Any = UNSET, meanings: Mapping[str, str] = {}
+    events: Events,
+    format: Format,
+    *,
+    model: str = "",
+    initial: Any = UNSET,
+    meanings: Mapping[str, str] = {},
+    value_field: str = "",
 ) -> Reading:
     """Translates the events of a file.
 
-    `model` and `initial` are taken from the events unless they are given. `meanings` renames operations. Raises
-    Malformed if an event is invalid or an option does not fit.
+    `model` and `initial` are taken from the events unless they are given. `meanings` renames operations. `value_field`
+    names the field of maps that has the value. Raises Malformed if an event is invalid or an option does not fit.
     """
     dropped = events.dropped
     if format.syntax is not None:
         events = chronological(events)
     if meanings:
         events = rename_operations(events, meanings, dropped)
+    accounting.note_parts(events)
+    if value_field:
+        select_value_field(events, value_field, dropped)
     if model != "txn" and (not model or DATA_TYPES[model].operations):
         unwrap_keyed_maps(events, dropped)
     events = _in_range(usual(events, dropped))
@@ -128,13 +139,14 @@ def interpret(
     answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
     ops = translate(events, chosen, keyed=is_keyed(events, chosen), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
+    dropped |= answers.dropped
     keys = len({op.key for op in ops if op.key is not None})
 
     def read_as(data_type: DataType) -> Reading:
         reading = add_guarantee(data_type, format, ops, keys, partial(History, events=ops), initial=initial)
-        return msgspec.structs.replace(
-            reading, doubt=reading.doubt or strange, dropped=frozenset(dropped | answers.dropped)
-        )
+        doubt = answers.misfit or reading.doubt or strange
+        excuse = "" if model or initial is not UNSET else doubt_guess(reading, ops)
+        return msgspec.structs.replace(reading, doubt=doubt, excuse=excuse, dropped=frozenset(dropped))
 
     found = read_as(chosen)
     if name == "pn-counter" and not model and not any("final" in op.meta for op in ops):
@@ -144,8 +156,23 @@ def interpret(
         return every if format.syntax == LINES else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, model="txn", initial=initial)
+        if not doubt_guess(other, [*other.history.events]):
+            found = msgspec.structs.replace(found, excuse="")
         return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
     return found
+
+
+def doubt_guess(reading: Reading, ops: list[Op]) -> str:
+    """Says why a guessed reading cannot accuse the database, and which options decide. Returns "" if it can."""
+    checker = DATA_TYPES[reading.model].checker
+    if checker not in ("linearizability", "transactions", "set_full", "queue"):
+        return ""
+    guarantee: Any = reading.history.header.guarantees[checker]
+    unmatched = accounting.find_unmatched_reads(ops, None if guarantee is True else guarantee.get("initial"))
+    return unmatched and (
+        f"{unmatched}, so sunder may have misread the file; {ASK_FOR_FIELD}, "
+        f"or `--model {reading.model}` if reads must return exactly what clients wrote"
+    )
 
 
 def _require_fit(events: Events, chosen: DataType, *, is_named: bool) -> None:
@@ -353,6 +380,8 @@ class Answers:
         """Maps each operation to its first strange answer."""
         self.dropped: set[str] = set()
         """Describes the answers that the model has no place for."""
+        self.misfit = ""
+        """Describes the first answer that does not fit its request."""
         self._fitting: set[str] = set()
 
     def take(self, convert: Callable[[Any], Any], events: Events, row: int, value: Any) -> tuple[str, Any]:
@@ -367,6 +396,26 @@ class Answers:
             return "info", None
         self._fitting.add(f)
         return "ok", result
+
+    def account(self, events: Events, row: int, asked: Op, done: Op) -> Op:
+        """Notes what an answer has beyond or against its request. Returns the completion for the history."""
+        if done.type != "ok":
+            return done
+        more = events.more.get(row, {})
+        misfit = more.get(
+            "misfit", accounting.compare_steps(asked.value, done.value) if done.f == "txn" else ""
+        )
+        if more.get("parts") == [(None, "true")] and done.f in REFUSABLE:
+            del more["parts"]  # the type of the completion says the same
+        if not misfit:
+            self.dropped.update(accounting.list_unjudged(events.f[row], more, asked, done))
+            return done
+        if not self.misfit:  # finding a line takes long
+            self.misfit = f"the answer in line {events.line(row)} does not fit its request: {misfit}"
+            self.dropped.add(self.misfit)
+        # A write that the answer does not confirm may have happened.
+        is_confirmed = done.f == "txn" and all(step[0] == "r" or step in done.value for step in asked.value)
+        return done if is_confirmed else msgspec.structs.replace(done, type="info", value=None)
 
     def check(self) -> None:
         """Raises Malformed if an operation, such as `read`, got only answers that do not fit the model."""
@@ -409,20 +458,20 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
         if kind == "ok" and asked.value is None and value is not None and asked.f in ("put", "add"):
             # Some tools record the argument only in the completion.
             asked = ops[at] = build_invocation(at, asked.process, value)
+            more.pop("parts", None)
         elif kind == "ok" and asked.f in REFUSABLE and model.operations and _refuses(value, keyed):
             kind = "ok" if _refuses(events.value[at], keyed) else "fail"  # clients may also write `false`
+        if kind == "ok" and keyed and is_pair(value) and (asked.f != "cas" or is_pair(value[1])):
+            _check_key(value[0], asked)
+            value = value[1]
         if kind == "ok" and convert is not None:
-            if keyed and is_pair(value):
-                _check_key(value[0], asked)
-                value = value[1]
             # For Jepsen's `set`, nil means "no result". For `set-full`, nil means an empty set.
             nothing = value is None and model.name == "set"
             kind, result = ("info", None) if nothing else answers.take(convert, events, row, value)
-        elif kind == "ok" and _says_more(value, events.value[at], asked, keyed):
-            answers.dropped.add(f"the values that :{events.f[row]} returns")
         if "key" in more and "key" in events.more.get(at, {}):
             _check_key(more["key"], asked)
-        return Op(asked.process, kind, asked.f, asked.key, result, *_rest(more), events.time[row], row)
+        done = Op(asked.process, kind, asked.f, asked.key, result, *_rest(more), events.time[row], row)
+        return answers.account(events, row, asked, done) if model.operations else done
 
     for row, process in enumerate(events.process):
         if process == PROBE:
@@ -451,17 +500,6 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             raise Malformed(f"line {events.line(row)}: {problem}; use an intact copy") from None
     answers.check()
     return ops
-
-
-def _says_more(answer: Any, request: Any, asked: Op, keyed: bool) -> bool:
-    """Whether the answer to a change contains data other than what the client sent. Words such as `ok` are no data."""
-    if answer == request:
-        return False
-    if keyed and is_pair(answer):
-        answer = answer[1]
-    value: Any = asked.value
-    sent = [value, *(cast("list[Any]", value) if isinstance(value, list) else ())]
-    return not isinstance(answer, str | bool | None) and answer not in sent
 
 
 def _refuses(value: Any, keyed: bool) -> bool:

@@ -103,8 +103,10 @@ def usual(events: Events, dropped: set[str]) -> Events:
             error = next(iter(cast("list[Any]", error)), None)
         if _EMPTY.fullmatch(said := str(events.value[row])) and said not in sent:
             events.type[row], events.value[row] = "ok", None
+            events.more.get(row, {}).pop("parts", None)
         elif _EMPTY.fullmatch(str(error)):
             events.type[row] = "ok"
+            del events.more[row]["error"]
     if not (asked <= _LOG or asked <= {"", "txn", "read", "write"}):
         return events
     step = next((name for row in clients if (name := first_step(events.value[row]))), "")
@@ -113,24 +115,22 @@ def usual(events: Events, dropped: set[str]) -> Events:
     if "" in asked or step in STEPS:
         for row in clients:
             events.f[row] = "txn"
-        repeat_writes(events, dropped)
+        _repeat_writes(events)
         _registers_of_lists(events, clients)
     return events
 
 
 def keep_version(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:
-    """Keeps the version among the `fields` that an answer has besides its value. Adds all others to `dropped`."""
+    """Keeps the version among the `fields` that an answer has besides its value. Adds other named ones to `dropped`."""
     for name, value in fields.items() if events.type[row] == "ok" else ():
         if type(value) is int and VERSION.fullmatch(str(name)):
             events.more.setdefault(row, {}).setdefault("versions", {})[str(name).removeprefix(":")] = value
-        elif value is not None:
+        elif value is not None and not isinstance(name, tuple):
             dropped.add(field(name))
 
 
 def field(name: Any) -> str:
-    """Describes a part of the answers. `name` is a key of a map, or (length, position) in a list."""
-    if isinstance(name, tuple):
-        return "what answers contain besides the value"
+    """Describes a field of the answers."""
     return f"the field :{str(name).removeprefix(':')[:40]} of answers"
 
 
@@ -202,11 +202,13 @@ def _at(place: Any, answer: Any) -> Any:
     return cast("Any", answer) if found is None or isinstance(found, list | dict) else found
 
 
-def repeat_writes(events: Events, dropped: set[str]) -> bool:
-    """Adds the writes of each transaction to its answer, if the answer contains only the reads. If the answer
-    repeats a written value with a version, removes this version, and says so in `dropped`. Returns whether any answer was changed."""
+def _repeat_writes(events: Events) -> None:
+    """Adds the writes of each transaction to its answer, if the answers contain only the reads. If an answer repeats a
+    written value with a version, removes this version."""
     sent: dict[int | str, Any] = {}
-    changed = False
+    answers = (events.value[row] for row in events.clients() if events.type[row] == "ok")
+    # Among answers that repeat their writes, one that does not is incomplete.
+    have_writes = any(not _is_read(step) for each in answers if first_step(each) for step in each)
     for row in events.clients():
         steps, answer = sent.get(events.process[row]), events.value[row]
         if events.type[row] == "invoke":
@@ -214,19 +216,18 @@ def repeat_writes(events: Events, dropped: set[str]) -> bool:
         elif events.type[row] == "ok" and isinstance(steps, list) and answer is not False:
             asked = cast("list[Any]", steps)
             reads = cast("list[Any]", answer) if isinstance(answer, list) else []
-            if len(reads) < len(asked):
-                are_reads = [first_step([step]) in ("r", "read") for step in asked]
-                if sum(are_reads) == len(reads):
-                    left = iter(reads)
-                    steps = zip(are_reads, asked, strict=True)
-                    events.value[row] = [next(left) if read else step for read, step in steps]
-                    changed = True
-            elif any(_adds_version(*both) for both in zip(asked, reads, strict=False)):
-                both = zip(asked, reads, strict=False)
-                events.value[row] = [step if _adds_version(step, done) else done for step, done in both]
-                dropped.add("what the answers to writes contain besides the value")
-                changed = True
-    return changed
+            if len(reads) == len(asked):
+                both = zip(asked, reads, strict=True)
+                events.value[row] = [
+                    [*done[:2], step[2]] if _adds_version(step, done) else done for step, done in both
+                ]
+            elif sum(map(_is_read, asked)) == len(reads) and not (have_writes and reads is answer):
+                left = iter(reads)
+                events.value[row] = [next(left) if _is_read(step) else step for step in asked]
+
+
+def _is_read(step: Any) -> bool:
+    return first_step([step]) in ("r", "read")
 
 
 def _adds_version(asked: Any, answer: Any) -> bool:
@@ -234,7 +235,7 @@ def _adds_version(asked: Any, answer: Any) -> bool:
     return (
         _is_step(asked)
         and _is_step(answer)
-        and str(asked[0]) not in ("r", "read")
+        and not _is_read(asked)
         and _is_single(asked[2])
         and isinstance(answer[2], list | dict)
     )
@@ -413,18 +414,22 @@ def _log(events: Events) -> Events:
         f, kind, value = events.f[row], events.type[row], events.value[row]
         if f in ("crash", "debug-topic-partitions"):
             continue
-        parts = [(process, f, value, None)]
+        parts, fits = [(process, f, value, None)], True
         if process != "nemesis" and f in ("send", "poll", "txn"):
             try:
                 steps = [_step(each) for each in cast("list[Any]", value or [])]
                 if kind == "invoke":
                     asked[process], begun[process] = steps, row
                 parts = _parts(process, asked.get(process, steps), steps if kind == "ok" else [])
+                request = asked.get(process) or steps
+                fits = kind != "ok" or [*map(_identify, request)] == [*map(_identify, steps)]
             except (AttributeError, IndexError, TypeError):
                 what = "this is not a list of steps such as [:send key value] and [:poll]"
                 raise Malformed(f"line {events.line(row)}: {what}; use an intact copy") from None
         for who, name, shown, key in parts:
-            more = dict(events.more.get(row, {}))
+            more = events.more.get(row, {}) | ({} if fits else {"misfit": "it has other steps"})
+            if len(parts) > 1:  # each operation has only some of the parts
+                more.pop("parts", None)
             if f == "txn" and process in begun:
                 more["transaction"] = begun[process]
             if name == "send" and process in begun:
@@ -440,6 +445,11 @@ def _step(value: Any) -> list[Any]:
     """Returns a step as [name, ...]. Some tools write keywords with their colon in JSON."""
     step = cast("list[Any]", value if isinstance(value, list) else [value])
     return [str(step[0]).removeprefix(":"), *step[1:]]
+
+
+def _identify(step: list[Any]) -> list[Any]:
+    """Returns what the request and the answer of a step have in common."""
+    return step[: 2 if step[0] == "send" else 1]
 
 
 def _parts(process: Any, asked: list[Any], done: list[Any]) -> list[tuple[Any, str, Any, Any]]:

@@ -38,6 +38,7 @@ def as_transactions(events: Events) -> tuple[Events | None, bool]:
     for row, process in enumerate(events.process):
         f: str = events.f[row]
         value: Any = events.value[row]
+        more = events.more.get(row, {})
         if process != "nemesis":
             reads = _reads(events, row)
             if events.type[row] == "invoke":
@@ -45,10 +46,11 @@ def as_transactions(events: Events) -> tuple[Events | None, bool]:
             steps = asked.get(process, {})
             if reads and events.type[row] == "ok":
                 steps = {**steps, **value} if value is not None else {}  # an answer of nil shows nothing
+                more = more if steps else more | {"misfit": ""}
             if value is not False:  # `false` is the answer to a refused write
                 value = [["r" if reads else "w", key, each] for key, each in steps.items()]
             f = "txn"
-        found.append(process, events.type[row], f, value, events.time[row], **events.more.get(row, {}))
+        found.append(process, events.type[row], f, value, events.time[row], **more)
     return found, certain
 
 

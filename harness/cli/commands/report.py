@@ -67,7 +67,7 @@ def _write(path: Path, output: Path | None, options: FormatOptions, allowed: Res
     if options != GUESS:
         raise UsageError(
             f"{path} was written by sunder, which knows its format: leave out --format, --model, --initial, "
-            "--nil-reads, --operations and --isolation"
+            "--nil-reads, --operations, --value-field and --isolation"
         )
     run_folder.refuse_links(folder := run_folder.find_run(path))
     with allowed.history():

@@ -79,8 +79,11 @@ def fields(op: dict[Any, Any]) -> Fields:
     more = {name: op[key] for key, name in _MORE.items() if op.get(key) is not None}
     if f == "acquire" and kind == "ok" and (fence := token(op)) is not None:
         more["token"] = fence
-    elif kind == "ok" and not _KNOWN.issuperset(op):
-        more["other"] = {key: value for key, value in op.items() if key not in _KNOWN and value is not None}
+    if kind == "ok" and not _KNOWN.issuperset(op):
+        rest = ((key, value) for key, value in op.items() if key not in _KNOWN and value is not None)
+        more["other"] = {
+            key: value for key, value in rest if "token" not in more or token({key: value}) is None
+        }
     return process, kind, str(f or "").removeprefix(":"), op.get("value"), _nanoseconds(time), more
 
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from sunder.history.formats.events import JSON, Events, Format, clients_of, in_order, starts_like
+from sunder.history.formats.notations import field
 from sunder.history.history import Malformed
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 
@@ -38,6 +39,8 @@ class _Action(NamedTuple):
     key: Any
     value: Any
     result: Any
+    other: dict[str, Any]
+    """The fields of its output besides the value."""
 
 
 _ARRAY = msgspec.json.Decoder(list[PorcupineRow])
@@ -63,11 +66,12 @@ def read_porcupine_json(body: bytes) -> Events:
     clients = clients_of([row.client_id for row in rows], calls)
     actions = [_read_action(row, number) for number, row in enumerate(rows, 1)]
     for time, is_end, number in in_order(calls):
-        f, key, value, result = actions[number]
+        f, key, value, result, other = actions[number]
         kind = "invoke" if not is_end else "info" if rows[number].output is None else "ok"
-        events.append(
-            clients[number], kind, f, result if f == "get" and kind == "ok" else value, int(time), key=key
-        )
+        # Go writes every field of an output. Those of a change are usually empty.
+        shown = result if kind == "ok" and (f == "get" or result) else value
+        events.append(clients[number], kind, f, shown, int(time), key=key)
+        events.dropped.update(map(field, other))
     return events
 
 
@@ -97,9 +101,11 @@ def _key_value(row: PorcupineRow) -> _Action:
     if f not in KV:
         raise ValueError(f)
     result: Any = row.output
+    other: dict[str, Any] = {}
     if isinstance(result, dict) and result:
-        result = _lowercase(cast("dict[str, Any]", result))["value"]
-    return _Action(f, asked.get("key", "register"), None if f == "get" else value, result)
+        other = _lowercase(cast("dict[str, Any]", result))
+        result = other.pop("value")
+    return _Action(f, asked.get("key", "register"), None if f == "get" else value, result, other)
 
 
 def _lowercase(fields: dict[str, Any]) -> dict[str, Any]:

@@ -93,13 +93,16 @@ def test_versions_are_not_judged_if_a_delete_may_reset_them() -> None:
     [
         (events(("write", 3, 3), ("read", None, 3), etag="a"), "the field :etag of answers"),
         (events(("write", 3, {"v": 3, "ttl": 5}), ("read", None, {"v": 3, "ttl": 4})), "the field :ttl"),
-        (events(("write", 3, [3, 7]), ("read", None, [3, 7])), "what answers contain besides the value"),
+        (
+            events(("write", 3, [3, 7]), ("read", None, [3, 7])),
+            "the values that :read returns; the values that :write returns",
+        ),
         (events(("add", 1, 1), ("add", 1, 2), ("read", None, 2)), "the values that :add returns"),
         (
             events(
                 ("txn", [["w", "x", 1]], [["w", "x", [1, 7]]]), ("txn", [["r", "x", None]], [["r", "x", 1]])
             ),
-            "what the answers to writes contain",
+            "the values that :txn returns",
         ),
     ],
 )

@@ -1,0 +1,136 @@
+"""Accounts for every part of the answers in another tool's file, whatever its notation.
+
+A part is a single value inside an answer. It repeats the request, or it arrives in the history that checkers see, or it is
+reported as not judged. `note_parts` runs before any notation is converted, and `list_unjudged` afterwards.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, cast
+
+from sunder.history.formats.edn import Tagged
+from sunder.history.formats.events import Events, Scalar, scalar, scalar_text
+from sunder.history.formats.notations import field
+from sunder.history.op import Op
+
+_ACKNOWLEDGMENT = re.compile(r"(\w+[-_])?ok|done|success|ack", re.IGNORECASE)
+"""Matches an answer that says no more than the type `ok` of its event."""
+
+_WORD = re.compile(r"\w+")
+
+_ESCAPE = re.compile(r"\\+[nrt]")
+
+_SINGLE = frozenset({int, str, float, bool})
+ITEMS_MAX = 16
+"""A longer list of single values is a collection, which is kept or dropped as a whole. Its first items stand for it."""
+
+
+def note_parts(events: Events) -> None:
+    """Notes the parts of each answer that its request does not have, in `events.more`."""
+    asked: dict[int | str, Any] = {}
+    for row in events.clients():
+        process, kind, value = events.process[row], events.type[row], events.value[row]
+        if kind == "invoke":
+            asked[process] = value
+        elif kind == "ok" and process in asked and (isinstance(value, bool) or value != asked[process]):
+            sent = _count_words(asked[process])
+            parts = [(name, word) for name, word in _list_words(value) if not _take(sent, word)]
+            if parts and not (isinstance(value, str) and _ACKNOWLEDGMENT.fullmatch(value)):
+                events.more.setdefault(row, {})["parts"] = parts
+
+
+def list_unjudged(f: str, more: dict[str, Any], asked: Op, done: Op) -> Iterator[str]:
+    """Describes the noted parts of an answer that are missing in its completion `done`."""
+    if done.error:
+        yield field("error")
+    if "parts" not in more:
+        return
+    kept = _count_words([done.value, done.key, more.get("versions")]) - _count_words(
+        asked.value if asked.f == "txn" else None
+    )
+    for name, word in more["parts"]:
+        if not _take(kept, word):
+            yield f"the values that :{f[:40]} returns" if name is None else field(name)
+
+
+def _list_words(value: Any, name: Any = None) -> Iterator[tuple[Any, str]]:
+    """Yields the words of all parts, each with the name of its field. Words survive the conversion of a value to text."""
+    match value:
+        case None:
+            pass
+        case dict():
+            for inner, each in cast("dict[Any, Any]", value).items():
+                yield from _list_words(each, inner)
+        case list() | tuple():
+            items = cast("list[Any]", value)
+            is_collection = len(items) > ITEMS_MAX and _SINGLE.issuperset(map(type, items))
+            for each in items[:ITEMS_MAX] if is_collection else items:
+                yield from _list_words(each, name)
+        case Tagged():
+            yield from _list_words(value.value, name)
+        case _:
+            text = str(int(value) if isinstance(value, float) and value.is_integer() else value)
+            yield from ((name, word) for word in _WORD.findall(_ESCAPE.sub(" ", text).lower()))
+
+
+def _count_words(value: Any) -> Counter[str]:
+    return Counter(word for _, word in _list_words(value))
+
+
+def _take(words: Counter[str], word: str) -> bool:
+    words[word] -= 1
+    return words[word] >= 0
+
+
+def compare_steps(asked: list[Any], done: list[Any]) -> str:
+    """Says how the steps in the answer of a transaction differ from those of its request. Returns "" if they fit.
+
+    >>> compare_steps([["r", 8, None], ["w", 8, 1]], [["r", 8, 5]])
+    'it has 1 of 2 steps'
+    """
+    if not asked:  # some tools record the steps only in the completion
+        return ""
+    if len(done) != len(asked):
+        return f"it has {len(done)} {'of' if len(done) < len(asked) else 'instead of'} {len(asked)} steps"
+    for step, other in zip(asked, done, strict=True):
+        if step[:2] != other[:2] or (step[0] != "r" and step[2] not in (None, other[2])):
+            return f"it has {_show_step(other)} instead of {_show_step(step)}"
+    return ""
+
+
+def _show_step(step: list[Any]) -> str:
+    return f"[:{' '.join(map(scalar_text, step))[:60]}]"
+
+
+def find_unmatched_reads(ops: list[Op], initial: Any) -> str:
+    """Says why sunder may have misread the values: no read matches any write, or no read of a map or of a list does.
+
+    Returns "" otherwise. A read of nothing, or of an initial value, needs no write. One odd number among
+    numbers shows no other notation.
+    """
+    written, shown = set[Scalar](), set[Scalar]()
+    for op in ops:
+        values = cast("list[Any]", op.value) if isinstance(op.value, list) else [op.value]
+        if op.f == "append":  # reads return the joined texts
+            return ""
+        if op.f == "txn" and op.type in ("invoke", "ok"):
+            for f, _, value in values:
+                several = cast("list[Any]", value) if isinstance(value, list) else [value]
+                (shown if f == "r" else written).update(several)
+        elif op.type == "invoke" and op.f in ("put", "cas", "add", "enqueue"):
+            written.add(values[-1])
+        elif op.type == "ok" and op.f in ("get", "read", "dequeue", "drain"):
+            shown.update(values)
+    first = cast("dict[Any, Any]", initial).values() if isinstance(initial, dict) else [initial]
+    shown -= {None, "", scalar(""), *(each for each in first if isinstance(each, int | str))} - written
+    if len(shown) == 1 and all(isinstance(each, int) for each in shown | written):
+        return ""
+    groups = {"read": shown - {None}}
+    for bracket, reads in (("{", "read of a map"), ("[", "read of a list")):
+        if any(str(each).startswith(bracket) for each in written):
+            groups[reads] = {each for each in shown if str(each).startswith(bracket)}
+    for reads, values in groups.items():
+        if values and written and values.isdisjoint(written):
+            return f"no {reads} matches any write (one returned {scalar_text(min(values, key=str))[:60]})"
+    return ""
