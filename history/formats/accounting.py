@@ -6,7 +6,7 @@ reported as not judged. `note_parts` runs before any notation is converted, and 
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, cast
 
 from sunder.history.formats.edn import Tagged
@@ -28,13 +28,16 @@ ITEMS_MAX = 16
 
 def note_parts(events: Events) -> None:
     """Notes the parts of each answer that its request does not have, in `events.more`."""
-    asked: dict[int | str, Any] = {}
+    running: dict[int | str, list[Any]] = {}
+    """The open requests of each process. If the file names no processes, there may be several."""
     for row in events.clients():
-        process, kind, value = events.process[row], events.type[row], events.value[row]
-        if kind == "invoke":
-            asked[process] = value
-        elif kind == "ok" and process in asked and (isinstance(value, bool) or value != asked[process]):
-            sent = _count_words(asked[process])
+        requests, value = running.setdefault(events.process[row], []), events.value[row]
+        if events.type[row] == "invoke":
+            requests.append(value)
+            continue
+        asked = requests.pop(requests.index(value) if value in requests else -1) if requests else value
+        if events.type[row] == "ok" and (isinstance(value, bool) or value != asked):
+            sent = _count_words(asked)
             parts = [(name, word) for name, word in _list_words(value) if not _take(sent, word)]
             if parts and not (isinstance(value, str) and _ACKNOWLEDGMENT.fullmatch(value)):
                 events.more.setdefault(row, {})["parts"] = parts
@@ -103,7 +106,11 @@ def _show_step(step: list[Any]) -> str:
     return f"[:{' '.join(map(scalar_text, step))[:60]}]"
 
 
-def find_unmatched_reads(ops: list[Op], initial: Any) -> str:
+def _as_list(value: Any) -> list[Any]:
+    return cast("list[Any]", value) if isinstance(value, list) else [value]
+
+
+def find_unmatched_reads(ops: Iterable[Op], initial: Any) -> str:
     """Says why sunder may have misread the values: no read matches any write, or no read of a map or of a list does.
 
     Returns "" otherwise. A read of nothing, or of an initial value, needs no write. One odd number among
@@ -111,13 +118,12 @@ def find_unmatched_reads(ops: list[Op], initial: Any) -> str:
     """
     written, shown = set[Scalar](), set[Scalar]()
     for op in ops:
-        values = cast("list[Any]", op.value) if isinstance(op.value, list) else [op.value]
+        values = _as_list(op.value)
         if op.f == "append":  # reads return the joined texts
             return ""
         if op.f == "txn" and op.type in ("invoke", "ok"):
             for f, _, value in values:
-                several = cast("list[Any]", value) if isinstance(value, list) else [value]
-                (shown if f == "r" else written).update(several)
+                (shown if f == "r" else written).update(_as_list(value))
         elif op.type == "invoke" and op.f in ("put", "cas", "add", "enqueue"):
             written.add(values[-1])
         elif op.type == "ok" and op.f in ("get", "read", "dequeue", "drain"):

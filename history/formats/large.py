@@ -129,7 +129,7 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
     chosen = DATA_TYPES.get(next((m for m in fitting if asked and model in ("", m)), ""))
     if chosen is None:
         raise NoColumns("the compiled kernels do not support this model")
-    dropped = _find_dropped_parts(events, format, chosen, is_guessed=not model)
+    sample = _read_sample(events, format, chosen)
     columns, keyed = columns_of(events, chosen)
     lines = ForeignLines(events, lambda part: translate(format.read(part), chosen, keyed=keyed))
     harness = tuple(lines.some(np.flatnonzero(~clients).tolist()))
@@ -158,13 +158,13 @@ def read_columns(body: bytes, format: Format, *, model: str, initial: Any) -> Re
             pairs = zip(steps.key[unwritten[first]].tolist(), value[unwritten[first]].tolist(), strict=True)
             doubt = unusual(dict(zip(pairs, times.tolist(), strict=True)), lists=table.lists)
             foreign = msgspec.structs.replace(foreign, doubt=doubt)
-    return msgspec.structs.replace(foreign, dropped=dropped)
+    is_doubtful = not model and initial is UNSET and doubt_guess(sample, sample.history.events)
+    excuse = doubt_guess(foreign, foreign.history.events) if is_doubtful else ""
+    return msgspec.structs.replace(foreign, dropped=sample.dropped, excuse=excuse)
 
 
-def _find_dropped_parts(
-    events: Scanned, format: Format, model: DataType, *, is_guessed: bool
-) -> frozenset[str]:
-    """Returns what the answers contain that no checker sees. Raises NoColumns if the kernels would miss more."""
+def _read_sample(events: Scanned, format: Format, model: DataType) -> Reading:
+    """Reads the first events, and one answer of each form. Raises NoColumns if the kernels would miss more."""
     table, text = events.table, np.frombuffer(events.body, np.uint8)
     answers = np.flatnonzero((table.kind == OK) & (table.process != NEMESIS) & (events.partner >= 0))
     forms = np.zeros(len(answers), np.int64)
@@ -181,9 +181,7 @@ def _find_dropped_parts(
         raise NoColumns("the first events have an unusual form") from None
     if model.name != "txn" and "versions" in sample.history.header.guarantees[model.checker]:
         raise NoColumns("the kernels do not judge versions")
-    if is_guessed and doubt_guess(sample, [*sample.history.events]):
-        raise NoColumns("the first reads match no write")
-    return sample.dropped
+    return sample
 
 
 def _first_elements(table: Transactions) -> Int64:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, cast
 
@@ -156,13 +156,13 @@ def interpret(
         return every if format.syntax == LINES else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, model="txn", initial=initial)
-        if not doubt_guess(other, [*other.history.events]):
+        if not doubt_guess(other, other.history.events):
             found = msgspec.structs.replace(found, excuse="")
         return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
     return found
 
 
-def doubt_guess(reading: Reading, ops: list[Op]) -> str:
+def doubt_guess(reading: Reading, ops: Iterable[Op]) -> str:
     """Says why a guessed reading cannot accuse the database, and which options decide. Returns "" if it can."""
     checker = DATA_TYPES[reading.model].checker
     if checker not in ("linearizability", "transactions", "set_full", "queue"):
