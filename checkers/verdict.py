@@ -252,6 +252,11 @@ class Checker:
         """Returns its own sections of the report, by title. Plain text is escaped."""
         return {}
 
+    @classmethod
+    def list_files(cls, verdict: Verdict) -> Mapping[str, str]:
+        """Returns the content of its own files for the run folder, by name."""
+        return {}
+
 
 def is_guaranteed(history: History, checker: str) -> bool:
     """Whether the header declares the guarantee that this checker judges."""

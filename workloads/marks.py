@@ -14,23 +14,34 @@ class Mark(NamedTuple):
     hints: Mapping[str, Any]
     reads: bool
     concurrent: bool
+    conditional: bool
 
 
-def operation(method: Any = None, /, *, reads: bool = False, concurrent: bool = True, **hints: Any) -> Any:
+def operation(
+    method: Any = None,
+    /,
+    *,
+    reads: bool = False,
+    concurrent: bool = True,
+    conditional: bool = False,
+    **hints: Any,
+) -> Any:
     """Marks a method of a client as an operation of the workload `api` (`sunder docs api-workload`).
 
     Each argument comes from the parameter's type hint, or from a keyword of this decorator: a hint such as `sunder.KEY` or
     `sunder.earlier("ETag")`, a list of values, or a Hypothesis strategy. Parameters with a default often keep it.
 
     Set `reads` if the method changes nothing. Each case ends with such methods. Set `concurrent=False` if the database
-    does not execute the method as one step, for example because it sends several requests.
+    does not execute the method as one step, for example because it sends several requests. Set `conditional` if the
+    database must refuse the write for some data. The run must then show both outcomes.
 
     What the method returns is compared, so return errors such as "not found" too. An exception means that the call had no
-    effect if `definite` lists it. After any other exception, the call may have had one.
+    effect if `definite` lists it. After any other exception, the call may have had one. An exception that
+    neither a serial run nor a fault explains makes the verdict unknown.
     """
 
     def mark(method: Callable[..., Any]) -> Callable[..., Any]:
-        setattr(method, MARK, Mark(hints, reads, concurrent))
+        setattr(method, MARK, Mark(hints, reads, concurrent, conditional))
         return method
 
     return mark if method is None else mark(method)
@@ -72,7 +83,7 @@ def earlier(name: str, *, of: str | Sequence[str] = ()) -> Any:
     """Returns a hint for an argument that comes from an earlier answer, such as `sunder.earlier("ETag")`.
 
     `name` is a key of a dict in any answer before the burst, or the name of a method, which stands for its whole answer.
-    If no answer has it, the parameter keeps its default, or the call is left out. `of` names a method that returns it,
-    or several that lead to it. sunder then calls these first.
+    `of` names a method that returns it, or several that lead to it. sunder calls these first, and then a few other writes
+    and reads until an answer has it. If none does, the parameter keeps its default, or the call is left out.
     """
     return Annotated[Any, Source("earlier", name, (of,) if isinstance(of, str) else tuple(of))]

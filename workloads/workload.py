@@ -1,6 +1,7 @@
 """The interface of a workload: its operations, its invoker, its checkers, and its life cycle."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
@@ -137,6 +138,10 @@ class Workload:
 
     def read_client(self, client: type) -> Any:
         """Returns what the generator must know about the class of the clients. It gets this as `Options.of_client`."""
+
+    def list_files(self, client: type) -> Sequence[Path]:
+        """Returns the user's files that it reads for this class of clients. A run folder keeps copies of them."""
+        return ()
 
     def find_problems(self, test: Any) -> Iterable[str]:
         """Returns the reasons why it cannot run in this test, each with what to do."""

@@ -475,8 +475,12 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
 
 
 def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
-    """Returns the files that a database reads when it describes its nodes, and the content of each file for the nodes."""
-    opened, sent = set[Path](), set[bytes]()
+    """Returns the files that a database reads when it describes its nodes, and the content of each file for the nodes.
+
+    The files that the workload reads count as both.
+    """
+    opened = {*filter(Path.is_file, test.workload.list_files(test.database.client))}
+    sent = {file.read_bytes() for file in opened}
     if isinstance(test.world, RealWorld):
         from sunder.harness.worlds.nodes.programs import Programs
 
@@ -485,7 +489,7 @@ def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:
             dict.fromkeys(test.nodes, "127.0.0.1"),
         )
         with own_files.watch_opens(opened):
-            sent = {
+            sent |= {
                 content for node in addresses for content in programs.build(node, addresses).files.values()
             }
     return opened, sent

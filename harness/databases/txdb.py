@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 
@@ -102,6 +102,11 @@ class TxdbClient(Client):
 
     # The workload `api`
 
+    accepted: ClassVar = {
+        "* fails: another transaction came first": "transactions that conflict are aborted",
+        "replace fails: cas changed nothing*": "a node refuses by its own copy, which may be behind",
+    }
+
     @operation
     async def store(self, key: str, value: str) -> Any:
         return await self.perform("put", key, value)
@@ -124,8 +129,10 @@ class TxdbClient(Client):
 
     @operation(reads=True)
     async def look(self, key: str) -> Any:
-        steps = await self.perform("txn", "", [["r", name, None] for name in (key, f"{key}/sum")])
-        return {"value": steps[0][2], "sum": steps[1][2]}
+        steps = await self.perform(
+            "txn", "", [["r", name, None] for name in (key, f"{key}/sum", f"{key}/queue")]
+        )
+        return {"value": steps[0][2], "sum": steps[1][2], "queue": steps[2][2]}
 
     @operation(reads=True, after=[0, 0, 1, 2])
     async def list_changes(self, key: str, after: int) -> Any:

@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
@@ -103,6 +104,8 @@ class Recording:
         more |= {f"{run_files.NODES}/{node}.log": log for node, log in recorded.logs.items()}
         if recorded.journal and (recorded.is_cut or not (self.folder / run_files.HISTORY).exists()):
             more[run_files.HISTORY] = compress(recorded.journal)
+        for verdict in result.checks:
+            more |= find_checker(verdict.checker).list_files(verdict)
         self.conclude(result, more)
         return msgspec.structs.replace(result, path=str(self.folder))
 

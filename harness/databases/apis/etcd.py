@@ -87,6 +87,16 @@ class EtcdApi(sunder.Client):
     port = 2379
     timeout_seconds = 2.0  # longer than an election
     channel = None
+    accepted = {
+        "*_revision has the rule rank": "all keys share one counter of revisions",
+        "*.header.revision has the rule rank or equality or sign": "a call that writes nothing shows the revision of other writers",
+        "put.header.revision has the rule rank": "each put gets the next revision",
+        "*.ID has the rule equality": "each node makes up the ids of leases",
+        "*.lease has the rule equality": "each node makes up the ids of leases",
+        "get* fails: *required revision has been compacted": "maintenance discards old revisions",
+        "grant_lease changes no read": "a lease shows only when a key gets it",
+        "take.succeeded is always true": "its transaction compares nothing",
+    }
 
     def open(self, node):
         self.node = node

@@ -33,6 +33,10 @@ class RedisApi(sunder.Client):
     port = 6379
     definite = (ReadOnlyError, BusyLoadingError, MasterDownError, OutOfMemoryError)
     timeout_seconds = 1.0
+    accepted = {
+        "look.ttl[] has the rule sign": "a time to live counts down",
+        "trim is always true": "LTRIM answers OK",
+    }
 
     def open(self, node):
         once = Retry(NoBackoff(), 0)  # do not retry, because a repeated write could take effect twice

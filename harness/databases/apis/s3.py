@@ -106,6 +106,21 @@ class S3Api(sunder.Client):
     access_key = sunder.option("the id of the access key", "sunder")
     secret_key = sunder.option("the secret of the access key", "sunder-secret")
     versions = sunder.option("the bucket keeps old versions", False, varies=(True,))
+    accepted = {
+        "*LastModified has the rule masked": "it is a time",
+        "*Id has the rule exact or equality or masked": "the server makes up the ids of versions and uploads",
+        "*IdMarker has the rule exact or equality or masked": "it is the id of a version",
+        "*Token has the rule exact or equality or masked": "the server makes up the tokens of pages",
+        **{f"* fails: {code}": "S3 may refuse a request that meets another one" for code in CONFLICTS},
+        **{
+            f"{name} {what}": "only a complete upload shows"
+            for name in ("create_multipart_upload", "upload_part", "abort_multipart_upload")
+            for what in ("changes no read", "is no condition")
+        },
+        "*(VersionId) is no condition": "it chooses a version",
+        "copy_object is no condition": "its source always exists",
+        "complete_multipart_upload(IfNoneMatch) is no condition": "sunder rarely completes an upload to a new key",
+    }
 
     def open(self, node):
         with SESSION_LOCK:

@@ -2,6 +2,7 @@
 
 import re
 from functools import lru_cache
+from typing import ClassVar
 from urllib.parse import quote
 
 import msgspec
@@ -66,6 +67,11 @@ class DynamoClient(Client):
 
     # The workload `api`. Majorities of the home replicas overlap, so a read sees every write that has ended. A read may
     # see only a part of the writes that go on, so it is never part of a burst.
+
+    accepted: ClassVar = {
+        "look.context has the rule equality or masked": "a context names the nodes that coordinated the writes",
+        "store(context) is no condition": "a write with an old context adds a sibling",
+    }
 
     @operation(context=earlier("context", of="look"))
     async def store(self, key: str, value: str, context: str | None = None) -> None:

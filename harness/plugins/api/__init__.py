@@ -1,7 +1,7 @@
 """The workload `api`, which needs no model, and `sunder diff` (docs/guides/api-workload.md).
 
 Read `workload.py` first. `drawing.py` chooses cases, `caller.py` makes their calls, and `serial_runs.py` repeats them one
-after another. `checker.py` compares both.
+after another. `checker.py` compares both, `effects.py` judges single writes, and `accepted.py` reads what the user allows.
 """
 
 PROVIDES = {

@@ -178,8 +178,7 @@ def decode(value: Any, namespace: str, answers: Sequence[tuple[str, Any]]) -> An
         case {"$float": "inf" | "-inf" | "nan" as text}:
             return float(text)
         case {"$earlier": str(name), "back": int(back)}:
-            found = [each for method, answer in answers for each in _find(name, {method: answer})]
-            if not found:
+            if not (found := find_earlier(name, answers)):
                 raise NoEarlierAnswer(name)
             return found[-1 - back % len(found)]
         case str():
@@ -191,6 +190,11 @@ def decode(value: Any, namespace: str, answers: Sequence[tuple[str, Any]]) -> An
             return [decode(each, namespace, answers) for each in cast("list[Any]", value)]
         case _:
             return value
+
+
+def find_earlier(name: str, answers: Sequence[tuple[str, Any]]) -> list[Any]:
+    """Returns all values with this name in the answers of a prefix, the latest last."""
+    return [each for method, answer in answers for each in _find(name, {method: answer})]
 
 
 def _find(name: str, answer: Any) -> Iterator[Any]:

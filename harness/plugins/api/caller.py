@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,8 +12,8 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.plugins.api.arguments import NoEarlierAnswer, record_answer
-from sunder.harness.plugins.api.cases import CASE, Answer, Answers, Case, Pace, SerialRun
+from sunder.harness.plugins.api.arguments import NoEarlierAnswer, find_earlier, record_answer
+from sunder.harness.plugins.api.cases import CASE, Answer, Answers, Call, Case, Pace, SerialRun, Step
 from sunder.harness.plugins.api.signatures import build_arguments
 from sunder.history.op import NO_CONNECTION
 from sunder.workloads.connection import Definite, Indefinite
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 PAUSE_NS = 1_050_000_000
 """The pause between the calls of a slow run. Many times in answers are rounded to seconds."""
 
+REFUSALS_MIN = 3
+"""An error of a step says something about the data only if it comes this many times in a row."""
+
 
 class CaseRun:
     """One run of a case, in a namespace of its own."""
@@ -31,6 +35,8 @@ class CaseRun:
     def __init__(self, client: type, case: Case, namespace: str) -> None:
         self.case = case
         self.answers: Answers = {}
+        self.sent: dict[int, Collection[str]] = {}
+        """The parameters that got an argument in each call."""
         self._client = client
         self._namespace = namespace
         self._returned: list[tuple[str, Any]] = []
@@ -43,19 +49,26 @@ class CaseRun:
             raise UsageError(
                 f"the client has no operation `{call.method}`: use the client of the recorded run"
             )
+        if call.seeks and find_earlier(call.seeks, self._returned):
+            self.answers[i] = Answer("fail", "it was not needed", is_sent=False)
+            return self.answers[i]
         try:
             method = getattr(self._client, call.method)
-            returned = await connection.call(
-                call.method, build_arguments(method, call.arguments, self._namespace, self._returned)
+            self.sent[i] = arguments = build_arguments(
+                method, call.arguments, self._namespace, self._returned
             )
+            returned = await connection.call(call.method, arguments)
             answer = Answer("ok", self._record(call.method, returned))
             if i < len(self.case.prefix):
                 self._returned.append((call.method, returned))
         except NoEarlierAnswer as missing:
-            answer = Answer("fail", f"it needs an earlier answer with `{missing}`")
+            answer = Answer("fail", f"it needs an earlier answer with `{missing}`", is_sent=False)
         except (Definite, Indefinite) as problem:
             is_definite = isinstance(problem, Definite)
-            answer = Answer("fail" if is_definite else "info", self._record(call.method, str(problem)))
+            is_sent = not (is_definite and str(problem).startswith(NO_CONNECTION))
+            answer = Answer(
+                "fail" if is_definite else "info", self._record(call.method, str(problem)), is_sent=is_sent
+            )
         self.answers[i] = msgspec.structs.replace(answer, node=node, began=began, ended=next(self._clock))
         return self.answers[i]
 
@@ -161,8 +174,38 @@ class Caller:
             if noise is not None and await self.run_serially(noise, range(len(noise.prefix))) is None:
                 return None
         return SerialRun(
-            {i: Answer(each.type, each.value, each.node) for i, each in run.answers.items()}, pace
+            {
+                i: Answer(each.type, each.value, each.node, is_sent=each.is_sent)
+                for i, each in run.answers.items()
+            },
+            pace,
         )
+
+    async def run_steps(self, case: Case, wanted: Collection[str]) -> list[Step]:
+        """Makes the calls of a prefix, with the reads around each `wanted` one. Ends at a call without an answer."""
+        run, steps = self._begin_anew(case), list[Step]()
+
+        async def call(i: int) -> Answer:
+            for _ in range(REFUSALS_MIN):
+                if is_lost(answer := await run.call(i, self.lane(0))):
+                    raise Indefinite(answer.value)
+                if answer.type == "ok":
+                    break
+            return run.answers[i]
+
+        async def read() -> Answers:
+            return {n: answer for n, i in enumerate(case.in_reads) if (answer := await call(i)).is_sent}
+
+        with suppress(Indefinite):
+            empty = await read()
+            for i, each in enumerate(case.prefix):
+                if each.method not in wanted:
+                    await call(i)
+                    continue
+                before, again, answer = await read(), await read(), await call(i)
+                sent = Call(each.method, {name: each.arguments[name] for name in run.sent.get(i, ())})
+                steps.append(Step(sent, answer, case.reads, empty, before, again, await read()))
+        return steps
 
     def _begin_anew(self, case: Case) -> CaseRun:
         return self.begin(case, f"s{next(self._cluster.marker_numbers)}")

@@ -4,6 +4,7 @@ A case has three parts, and its own keys. A prefix runs call by call, a burst ru
 reads follow. Calls are numbered through all three parts. A serial run repeats some of them in one order, on new keys.
 """
 
+import re
 from collections.abc import Iterator
 from itertools import chain, combinations, permutations
 from typing import Annotated, Any, Literal, cast
@@ -12,6 +13,12 @@ import msgspec
 
 CASE, REREAD, SERIAL = "case", "reread", "serial"
 """The operation that runs a case, the one that repeats its reads after the heal, and the observation of serial runs."""
+
+STEP = "step"
+"""The observation of one write between reads."""
+
+REREADS_MIN = 10
+"""A read has failed for good after this many attempts in a recovered cluster."""
 
 NAMESPACE = "<ns>"
 """Stands for the text with which all keys of one run of a case begin."""
@@ -25,6 +32,8 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
     method: str
     arguments: dict[str, Any] = {}
+    seeks: str = ""
+    """The name of a value that a later call needs. If an earlier answer has it, this call is left out."""
 
     def __str__(self) -> str:
         return f"{self.method}({', '.join(f'{name}={show(each)}' for name, each in self.arguments.items())})"
@@ -35,7 +44,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How a call ended. Only what a method returns is compared. `fail` and `info` mean the same as for operations."""
+    """How a call ended. `fail` and `info` mean the same as for operations."""
 
     type: Literal["ok", "fail", "info"] = "ok"
     value: Any = None
@@ -44,10 +53,30 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     began: int = 0
     ended: int = 0
     """The positions of the call's beginning and end, among those of all calls of the same run."""
+    is_sent: bool = True
+    """False if the call was left out, or got no connection."""
 
     def __post_init__(self) -> None:
         if self.ended < self.began:
             raise ValueError("a call ends before it begins")
+
+
+_VARIABLE = re.compile(r"((?:^|status|code|http|error)\W{1,3}\d+\b)|\S*(?:<ns>|\d)\S*", re.IGNORECASE)
+
+
+def name_error(error: Any) -> str:
+    """Returns the first words of an error, without its keys, its punctuation, and numbers other than a code.
+
+    >>> name_error("HTTPError: 409, <ns>k0 has revision 17")
+    'HTTPError 409 N has revision N'
+    """
+    text = _VARIABLE.sub(lambda found: found[1] or "N", f" {error}"[:300])
+    return " ".join(re.findall(r"[\w<>-]+", text)[:8])
+
+
+def name_failure(call: Call, answer: Answer) -> str:
+    """Returns the statement that accepts the error of a call."""
+    return f"{call.method} fails: {name_error(answer.value)}"
 
 
 Answers = dict[int, Answer]
@@ -92,7 +121,11 @@ class Case(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     def __str__(self) -> str:
         burst = [" | ".join(map(str, self.burst))] * bool(self.burst)
         return "; ".join(
-            [*map(str, self.prefix), *(f"at once: {each}" for each in burst), *map(str, self.reads)]
+            [
+                *(f"if needed: {each}" if each.seeks else str(each) for each in self.prefix),
+                *(f"at once: {each}" for each in burst),
+                *map(str, self.reads),
+            ]
         )
 
     @property
@@ -118,6 +151,22 @@ class Serial(msgspec.Struct, frozen=True):
 
     case: Case
     runs: tuple[SerialRun, ...]
+
+
+class Step(msgspec.Struct, frozen=True):
+    """The value of an observation `step`: one write, with the same reads twice before it and once after it."""
+
+    call: Call
+    answer: Answer
+    reads: Calls
+    empty: Answers
+    """The answers of the reads before the first write to these keys."""
+    before: Answers
+    again: Answers
+    after: Answers
+
+    def __post_init__(self) -> None:
+        Case(reads=self.reads).check_numbers(self.empty, self.before, self.again, self.after)
 
 
 def list_orders(case: Case, answers: Answers) -> Iterator[tuple[int, ...]]:
@@ -146,6 +195,8 @@ def list_smaller_cases(case: Case) -> Iterator[Case]:
     """Yields the case without its prefix, its reads, or one of its calls. A burst keeps two calls."""
     if case.reference:  # its answers belong to exactly these calls
         return
+    if any(each.seeks for each in case.prefix):
+        yield msgspec.structs.replace(case, prefix=tuple(each for each in case.prefix if not each.seeks))
     for part in ("reads", "prefix", "burst"):
         calls: tuple[Call, ...] = getattr(case, part)
         if part != "burst" and len(calls) > 1:
@@ -191,3 +242,7 @@ class ApiGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     """Those that are never part of a burst."""
     one_node: bool = False
     """Whether all calls of a case go through one node, because the nodes together are not linearizable."""
+    conditions: tuple[str, ...] = ()
+    """The writes that the database may refuse, such as `create`, or `put(etag)` if they need this argument for it."""
+    accepted: tuple[str, ...] | None = None
+    """The statements of accepted.py. None in older histories, which trust learned rules, and have no steps."""

@@ -3,7 +3,7 @@
 The method is that of Line-Up (Burckhardt et al., PLDI 2010). The history has the serial runs, so no database is needed.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations, combinations_with_replacement
 from typing import Any, NamedTuple
@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import guarantee_of
+from sunder.checkers.health.causes import Causes
+from sunder.checkers.health.errors import ADVICE, identify_client
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -25,24 +27,32 @@ from sunder.checkers.verdict import (
     mark_unmet,
     readable,
 )
-from sunder.harness.plugins.api import differences
+from sunder.harness.plugins.api import accepted, differences
+from sunder.harness.plugins.api.accepted import Proposal
 from sunder.harness.plugins.api.cases import (
+    BURST_MAX,
     CASE,
     REREAD,
+    REREADS_MIN,
     SERIAL,
+    STEP,
     Answer,
     Answers,
     ApiGuarantee,
     Case,
     Serial,
     SerialRun,
+    Step,
     is_unique,
+    list_orders,
+    name_error,
     show,
 )
-from sunder.harness.plugins.api.serial import Comparison, Seen, Specification
-from sunder.harness.plugins.api.variation import MISSING, Leaf, Raised, list_scalars, name_field
+from sunder.harness.plugins.api.effects import Effects
+from sunder.harness.plugins.api.serial import Comparison, Failure, Seen, Specification
+from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised, list_scalars, name_field
 from sunder.history.history import History, Operation
-from sunder.history.op import Header
+from sunder.history.op import Header, Process
 
 NAMES_MAX = 6
 
@@ -63,13 +73,30 @@ class Api(Checker):
     kinds = {
         "api": claim,
         "effects": "the answers that are compared show the effects of writes",
+        "rules": "the user has accepted a rule for each field that varies",
+        "exceptions": "a serial run, a fault or the user explains each exception of a call",
+        "writes": "each write changes what a read returns",
+        "conditions": "each condition of a write is both met and refused",
         "pairs": "every operation answers, and every pair of them runs at once",
         "difference": "the reference answers the same, but {}",
     }
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
-        return [cls.name, "effects", "pairs"]
+        declared: Any = header.guarantees.get(cls.name)
+        is_recent = isinstance(declared, dict) and "accepted" in declared
+        return [
+            *["rules"] * is_recent,
+            cls.name,
+            "effects",
+            "pairs",
+            *["exceptions", "writes", "conditions"] * is_recent,
+        ]
+
+    @classmethod
+    def list_files(cls, verdict: Verdict) -> dict[str, str]:
+        content = accepted.format_reasons(verdict.evidence.get("proposed", {}).items())
+        return {accepted.FILE: content} if content else {}
 
     @classmethod
     def list_linked_nodes(cls, history: History) -> Iterator[str]:
@@ -96,9 +123,11 @@ class Api(Checker):
             return self._judge(history)
         except RecursionError:
             raise Undecidable("a call or an answer is nested too deeply") from None
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"a step or a repeated read is malformed: {problem}") from None
 
     def _judge(self, history: History) -> Verdict:
-        declared, tested, known = guarantee_of(history, self.name, ApiGuarantee), *read_cases(history)
+        declared, tested, known = read_guarantee(history.header), *read_cases(history)
         explained, anomalies, judged = 0, list[Anomaly](), list[Seen]()
         for each in tested:
             if known.is_explained(each.seen):
@@ -116,6 +145,21 @@ class Api(Checker):
             _prove_effects(known, scope),
             _prove_coverage(declared, tested, pairs, scope),
         ]
+        proposed: dict[str, str] = {}
+        if declared.accepted is not None:
+            failures = _list_unexplained(history, tested, known)
+            has_stopped = bool(anomalies or known.variation.random)
+            anomalies += _find_unreadable(history, failures, known)
+            for name, (proposals, advice, met) in _examine(history, declared, known, failures).items():
+                if has_stopped and name != "rules":
+                    proofs.append(
+                        mark_unmet(name, "the run stopped looking, because answers contradict each other")
+                    )
+                    continue
+                proposed |= dict(proposals)
+                proofs.append(
+                    accepted.leave_open(name, proposals, advice) if proposals else mark_met(name, met, scope)
+                )
         unpaired = [f"{a} beside {b}" for a, b in _list_pairs(declared) if not pairs[a, b]] if pairs else []
         evidence = {
             "cases": len(tested),
@@ -125,14 +169,17 @@ class Api(Checker):
             "pairs": [[a, b, pairs[a, b]] for a, b in _list_pairs(declared)] if pairs else [],
             "varying": {name_field(field): rule for field, rule in sorted(known.variation.rules.items())}
             | dict.fromkeys(map(name_field, sorted(known.variation.unordered)), "unordered"),
+            "proposed": proposed,
             "refused": _count_refusals(tested),
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
         lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
+        exempt = [each for each in declared.accepted or () if each.endswith(accepted.EXEMPTIONS)]
         not_judged = [
             lost
             and f"{len(lost):,} of {len(lost) + len(tested):,} cases, because calls got no answer, such as {_read_error(lost[0])}",
             loose and f"{_name_some(loose)}, because equal runs differ there",
+            exempt and f"what the client accepts: {_name_some(exempt)}",
             unread
             and f"the last reads of {unread:,} cases, because what they took from earlier answers has expired",
             unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
@@ -149,9 +196,13 @@ class Api(Checker):
         )
 
 
+def read_guarantee(header: Header) -> ApiGuarantee:
+    return guarantee_of(History(header, []), Api.name, ApiGuarantee)
+
+
 def read_cases(history: History) -> tuple[list[Tested], Specification]:
     """Returns the cases that have answers, and all serial runs. Raises Undecidable if one of them is damaged."""
-    known, tested = Specification(), list[Tested]()
+    known, tested = Specification(read_guarantee(history.header).accepted), list[Tested]()
     rereads = {op.key: op for op in history.client if op.f == REREAD and op.type == "ok"}
     try:
         for op in history.client:
@@ -186,9 +237,7 @@ def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anoma
     call, answers = seen.case.calls[leaf.call], seen.answers | (seen.later if nearest.is_later else {})
     place = f" in `{leaf.field[1].lstrip('.')}`" if leaf.field[1] else ""
     contrast = f"returned {_show(leaf.first)}{place}, but the nearest serial order gives {_show(leaf.second)}"
-    if known.variation.rules.get(leaf.field) in ("rank", "equality") and type(leaf.first) is type(
-        leaf.second
-    ):
+    if known.variation.get_rule(leaf.field) in RELATIVE and type(leaf.first) is type(leaf.second):
         contrast = f"returned {_show(leaf.first)}{place}, which does not fit the other answers"
     steps = [(tested.op, "made the calls")]
     if nearest.is_later and tested.reread is not None:
@@ -205,6 +254,35 @@ def _explain(tested: Tested, nearest: Comparison, known: Specification) -> Anoma
     return msgspec.structs.replace(
         anomaly(kind, tested.op.key, message, steps, obligation="api"), table=table
     )
+
+
+def _find_unreadable(
+    history: History, failures: Sequence[tuple[Tested, Failure]], known: Specification
+) -> Iterator[Anomaly]:
+    """Yields the reads that fail again and again after the heal, although they answer in the serial order of their case."""
+    rereads = defaultdict[Any, list[Answers]](list)
+    for op in history.client if failures else ():
+        if op.f == REREAD and op.type == "ok":
+            rereads[op.key].append(_convert(op.value, Answers))
+    for each, failure in failures:
+        attempts = [answers.get(failure.call, Answer()).type for answers in rereads[each.op.key]]
+        if not (
+            each.reread and failure.is_later and len(attempts) >= REREADS_MIN and {*attempts} == {"fail"}
+        ):
+            continue
+        case, wanted = each.seen.case, failure.as_answer
+        runs = [known.list_runs(case).get(order) for order in list_orders(case, wanted.answers)]
+        if not failure.may_have_expired and all(
+            run and run[0].answers[failure.call].type == "ok" for run in runs
+        ):
+            message = (
+                f"A read fails for good after {' beside '.join(call.method for call in case.burst) or 'these calls'}: "
+                f"{case.calls[failure.call]} failed {len(attempts)} times with {failure.answer.value}, but answers in every serial order"
+            )
+            found = _explain(each, known.compare_orders(wanted)[0], known)
+            yield msgspec.structs.replace(
+                found, kind="unreadable", message=readable(message), obligation="exceptions"
+            )
 
 
 def _find_kinds(tested: Sequence[Tested], known: Specification) -> dict[str, tuple[int, Anomaly]]:
@@ -264,7 +342,8 @@ def _tabulate(
     absent = [i for i in answers if i not in other.answers and i in case.in_burst]
     for i in sorted([*other.order, *absent], key=lambda i: i in case.in_reads):
         is_wrong = any(leaf.call == i for leaf in differing)
-        if i in answers and (is_wrong or i not in case.in_reads):
+        is_left_out = i not in answers or (case.calls[i].seeks and not answers[i].is_sent)
+        if not is_left_out and (is_wrong or i not in case.in_reads):
             before = "then" if len(rows) > 1 else "first"
             part = "at once" if i in case.in_burst else reads if i in case.in_reads else before
             theirs = _describe(other.answers.get(i)) if is_wrong or answers[i].type != "ok" else "the same"
@@ -296,6 +375,86 @@ def _show(value: Any) -> str:
 # Obligations
 
 
+def _examine(
+    history: History, declared: ApiGuarantee, known: Specification, failures: Sequence[tuple[Tested, Failure]]
+) -> dict[str, tuple[list[Proposal], str, str]]:
+    """Returns for each obligation what keeps it open, the advice for that case, and the evidence for the other one."""
+    effects = Effects(declared, known.variation)
+    effects.add_answers(known.list_answers())
+    for op in history.select_observations(STEP):
+        effects.add_step(_convert(op.value, Step))
+    examples = {failure.statement: (each, failure) for each, failure in reversed(failures)}
+    errors: list[Proposal] = []
+    for statement, count in Counter(failure.statement for _, failure in failures).most_common():
+        each, failure = examples[statement]
+        call = f"{each.seen.case.calls[failure.call].method} in case {each.op.key}"
+        why = "and neither a serial order nor a fault explains this"
+        errors.append(
+            Proposal(statement, f"{call} raised {failure.answer.value}, {why} ({how_often(count)})")
+        )
+    return {
+        "rules": (
+            [*known.variation.proposals.values()],
+            "This is a bug, unless the database makes the value up",
+            f"each of {len(known.variation.rules)} fields that vary has an accepted rule",
+        ),
+        "exceptions": (
+            errors,
+            "This is a bug, unless the API allows the error at any time",
+            "each exception came in a serial order too, or under a fault, or is accepted",
+        ),
+        "writes": (
+            effects.list_idle_writes(),
+            "The database may ignore it, or the client lacks a read that shows it",
+            f"each of {len(effects.writes)} writes changed a read",
+        ),
+        "conditions": (
+            effects.list_untested_conditions(),
+            "The database may ignore the condition",
+            f"each of {len(effects.conditions)} conditions was both met and refused, and no boolean of a write was constant",
+        ),
+    }
+
+
+def _list_unexplained(
+    history: History, tested: Sequence[Tested], known: Specification
+) -> list[tuple[Tested, Failure]]:
+    """Returns the failed calls that neither a serial order nor a fault explains.
+
+    An error that serial runs give too, such as "not found", describes the data. So no fault explains it.
+    """
+    serial = (each for _, answers in known.list_answers() for each in answers.values())
+    of_data = {name_error(each.value) for each in serial if each.type == "fail"}
+    causes, found = Causes(history), list[tuple[Tested, Failure]]()
+    served_ns: dict[Process, int] = {}
+    """When all connections of each client last worked. An idle one fails long after the fault that has cut it."""
+    for each in sorted([*tested, *_read_lost_cases(history)], key=lambda each: each.op.index):
+        client, seen = identify_client(history.header, each.op.process), each.seen
+        for failure in known.list_failures(seen):
+            error = str(failure.answer.value)
+            if failure.answer.type == "fail" and known.is_explained(failure.as_answer):
+                continue
+            op = each.reread if failure.is_later and each.reread else each.op
+            call = Operation(msgspec.structs.replace(op.invoke, node=failure.answer.node), op.complete)
+            since_ns = op.invoke.time if failure.is_later else served_ns.get(client, 0)
+            is_inexcusable = name_error(error) in of_data or any(sign in error for sign in ADVICE)
+            if is_inexcusable or not causes.explain(
+                call, client if isinstance(client, int) else -1, error, since_ns
+            ):
+                found.append((each, failure))
+        if sum(i in seen.compared[0] for i in seen.case.in_burst) == BURST_MAX:
+            served_ns[client] = each.op.invoke.time
+    return found
+
+
+def _read_lost_cases(history: History) -> Iterator[Tested]:
+    """Yields each case that is not judged, with only the error that has ended it."""
+    for op in _list_lost_cases(history):
+        case, (method, _, error) = _convert(op.invoke.value, Case), _read_error(op).partition(": ")
+        for i in [i for i, call in enumerate(case.calls) if call.method == method][:1]:
+            yield Tested(Seen(case, {i: Answer("info", error)}), op, None)
+
+
 def _prove_orders(known: Specification, explained: int, undecided: int, scope: Scope) -> Proof:
     for identity, leaf in known.variation.random.items():
         return mark_unmet(
@@ -307,7 +466,8 @@ def _prove_orders(known: Specification, explained: int, undecided: int, scope: S
     if undecided:
         return mark_unmet(
             "api",
-            f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time",
+            f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time"
+            + ", or fit only without a proposed rule" * bool(known.variation.proposals),
         )
     if not explained:
         return mark_unmet("api", "no case got its answers, so nothing was tested")
@@ -358,7 +518,10 @@ def _prove_coverage(
     declared: ApiGuarantee, tested: Sequence[Tested], judged: Counter[tuple[str, str]], scope: Scope
 ) -> Proof:
     made = [
-        (each.seen.case.calls[i].method, answer) for each in tested for i, answer in each.seen.answers.items()
+        (each.seen.case.calls[i].method, answer)
+        for each in tested
+        for i, answer in each.seen.answers.items()
+        if answer.is_sent or not each.seen.case.calls[i].seeks
     ]
     answered = {method for method, answer in made if answer.type == "ok"}
     for method in declared.methods:
@@ -374,12 +537,21 @@ def _prove_coverage(
         return mark_met(
             "pairs", f"all {len(declared.methods)} operations answered; no case had a burst", scope
         )
-    sent = {_sort(a.method, b.method) for each in tested for a, b in combinations(each.seen.case.burst, 2)}
+    bursts = (
+        [seen.case.calls[i].method for i in seen.case.in_burst if seen.answers.get(i, Answer()).is_sent]
+        for seen, _, _ in tested
+    )
+    sent = {_sort(a, b) for methods in bursts for a, b in combinations(methods, 2)}
     wanted = _list_pairs(declared)
     if missing := [pair for pair in wanted if pair not in sent]:
+        unsent = Counter((name, str(a.value)) for name, a in made if name in missing[0] and not a.is_sent)
+        why = "".join(
+            f"; {name} was not sent {how_often(n)} ({error})" for (name, error), n in unsent.most_common(1)
+        )
         return mark_unmet(
             "pairs",
-            f"{len(missing)} of {len(wanted)} pairs of operations never ran at once: make the run longer",
+            f"{len(missing)} of {len(wanted)} pairs of operations never ran at once, "
+            f"such as {' beside '.join(missing[0])}{why}: make the run longer",
         )
     if 2 * (answered_pairs := sum(judged[pair] > 0 for pair in wanted)) < len(wanted):
         share = f"{answered_pairs} of {len(wanted)} pairs"
@@ -387,7 +559,9 @@ def _prove_coverage(
             "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
         )
     return mark_met(
-        "pairs", f"all {len(wanted)} pairs of operations ran at once", scope.counting(len(wanted), "pairs")
+        "pairs",
+        f"all {len(wanted)} pairs of operations ran at once, and in {answered_pairs} both answered",
+        scope.counting(len(wanted), "pairs"),
     )
 
 
@@ -412,7 +586,10 @@ def _is_unread(seen: Seen) -> bool:
 
 def _count_refusals(tested: Sequence[Tested]) -> dict[str, int]:
     refused = (
-        e.seen.case.calls[i].method for e in tested for i, a in e.seen.answers.items() if a.type == "fail"
+        e.seen.case.calls[i].method
+        for e in tested
+        for i, a in e.seen.answers.items()
+        if a.type == "fail" and not e.seen.case.calls[i].seeks
     )
     return dict(sorted(Counter(refused).items()))
 

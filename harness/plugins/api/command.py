@@ -29,6 +29,8 @@ from sunder.nemeses.schedule import Schedule
 
 SETTINGS = ("system", "options", "world", "nodes", "hosts", "seed", "runs")
 FIXED = {"workload": "api", "nemesis": "none", "concurrency": "1"}
+OF_COMPARISON = ("rules", "writes", "conditions")
+"""The obligations that only the second run must meet. The reference can answer without them."""
 
 
 def _takes(each: Option) -> bool:
@@ -79,6 +81,7 @@ def diff(
         flags | {"system": system, "options": options, "seed": tested.seed}, os.environ
     )
     tested = replace(tested, waive=differences.read_accepted(accept) or None if accept else None)
+    other = replace(other, waive=OF_COMPARISON)
     try:
         screen.note(f"the reference, {system}, answers {cases} cases")
         recording, result = _execute(other, differences.plan_reference(other, tested, cases))

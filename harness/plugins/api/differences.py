@@ -3,11 +3,10 @@
 Two implementations differ in nearly all cases, but in few ways. A kind names a method, a field, and how it differs.
 """
 
-import re
 from collections.abc import Iterator
 from typing import Any, cast
 
-from sunder.harness.plugins.api.cases import Case, SerialRun
+from sunder.harness.plugins.api.cases import Case, SerialRun, name_error
 from sunder.harness.plugins.api.variation import MISSING, Leaf, Raised, Variation, name_field
 
 OBLIGATION = "difference"
@@ -15,8 +14,10 @@ OBLIGATION = "difference"
 
 def list_differences(case: Case, own: SerialRun, variation: Variation) -> Iterator[tuple[str, Leaf]]:
     """Yields each difference from the reference with its kind. Leaves out those that an earlier one may have caused."""
-    leaves = variation.compare(case, own.answers, case.reference[0].answers)
+    leaves = variation.compare(case, own.answers, case.reference[0].answers, to_accuse=True)
     for call in dict.fromkeys(leaf.call for leaf in leaves):
+        if case.calls[call].seeks and own.answers[call].is_sent != case.reference[0].answers[call].is_sent:
+            return  # an earlier answer differed, so only one database got this call
         of_call = [leaf for leaf in leaves if leaf.call == call]
         errors = [leaf for leaf in of_call if _is_error(leaf)]
         yield from ((_name_kind(leaf), leaf) for leaf in errors[:1] or of_call)
@@ -55,7 +56,4 @@ def _read_error(value: Any, *, is_field: bool) -> str:
     """Returns the words of an error without its numbers, keys and punctuation. Returns "" if the value is no error."""
     error = value.error if isinstance(value, Raised) else value["error"] if _has_error(value) else MISSING
     error = value if is_field else error
-    words = re.findall(
-        r"[\w<>-]+", re.sub(r"\S*<ns>\S*|\S*\d\S*", "N", "" if error is MISSING else str(error))
-    )
-    return " ".join(words[:8])
+    return "" if error is MISSING else name_error(error)

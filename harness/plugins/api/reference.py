@@ -1,19 +1,17 @@
 """Runs the same calls on two databases, and lets the second run judge how their answers differ (`sunder diff`)."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 import msgspec
-import yaml
 
 from sunder.harness.common.draws import Draws
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
+from sunder.harness.plugins.api.accepted import format_reasons, read_reasons
 from sunder.harness.plugins.api.cases import CASE, Answer, Case, SerialRun
 from sunder.harness.plugins.api.checker import read_cases
 from sunder.harness.plugins.api.differences import OBLIGATION
@@ -46,7 +44,7 @@ def plan_comparison(tested: Settings, reference: Result) -> Schedule:
     found: list[Case] = []
     for each in cases:
         case, answers = each.seen.case, each.seen.answers
-        first = SerialRun({i: Answer(a.type, a.value) for i, a in answers.items()})
+        first = SerialRun({i: Answer(a.type, a.value, is_sent=a.is_sent) for i, a in answers.items()})
         runs = known.list_runs(case).get(tuple(range(len(case.calls))), [])
         if len(answers) == len(case.calls) and all(answer.type != "info" for answer in answers.values()):
             found.append(msgspec.structs.replace(case, reference=(first, *runs)))
@@ -72,11 +70,7 @@ def _make_schedule(settings: Settings, cases: Iterable[Case]) -> Schedule:
 
 def read_accepted(path: Path) -> tuple[str, ...]:
     """Returns the obligations that a file of accepted kinds waives. Raises UsageError if a kind has no reason."""
-    content: Mapping[Any, Any] = read_yaml(path)
-    for kind, reason in content.items():
-        if not (isinstance(reason, str) and reason.strip()):
-            raise UsageError(f"{path} accepts `{kind}` without a reason: write `KIND: why it does no harm`")
-    return tuple(f"{OBLIGATION}:{kind}" for kind in content)
+    return tuple(f"{OBLIGATION}:{kind}" for kind in read_reasons(path))
 
 
 def format_kinds(result: Result) -> str:
@@ -84,5 +78,4 @@ def format_kinds(result: Result) -> str:
     kinds = dict[str, int]()
     for verdict in result.checks:
         kinds |= verdict.evidence.get("differences", {}) if verdict.checker == "api" else {}
-    reasons = {kind: f"seen in {n} cases; say here why it does no harm" for kind, n in kinds.items()}
-    return yaml.safe_dump(reasons, width=200) if kinds else ""
+    return format_reasons((kind, f"seen in {n} cases") for kind, n in kinds.items())

@@ -54,9 +54,7 @@ def describe_api(verdict: Verdict) -> Markup:
     if found.refused:
         rows = ({"Operation": method, "Calls": count} for method, count in found.refused.items())
         parts += [
-            heading(
-                "Calls without an effect", "they were refused or left out, so their answers were not compared"
-            ),
+            heading("Calls without an effect", "they were refused or left out"),
             table(rows),
         ]
     lead = f"{found.cases:,} cases were compared with {found.serial_runs:,} serial runs of the same calls."

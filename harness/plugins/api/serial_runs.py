@@ -2,13 +2,16 @@
 
 A case usually needs one, because the order of its answers shows which order to try first. Only a case that this does not
 explain gets all other orders, and then repetitions that teach which fields vary (harness/plugins/api/variation.py).
+At the end, single writes show their effects (effects.py).
 """
 
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import count
+from random import Random
+from typing import Any
 
 import msgspec
 
@@ -18,9 +21,25 @@ from sunder.harness.core.parts import Timing
 from sunder.harness.core.rounds.reads import begin_at
 from sunder.harness.core.session import Session
 from sunder.harness.plugins.api.caller import Caller, CaseRun, Shared
-from sunder.harness.plugins.api.cases import REREAD, SERIAL, Answers, Case, Pace, Serial, SerialRun, is_unique
+from sunder.harness.plugins.api.cases import (
+    REREAD,
+    REREADS_MIN,
+    SERIAL,
+    STEP,
+    Answers,
+    Case,
+    Pace,
+    Serial,
+    SerialRun,
+    Step,
+    is_unique,
+    list_orders,
+    name_error,
+)
+from sunder.harness.plugins.api.checker import read_guarantee
 from sunder.harness.plugins.api.differences import list_differences
-from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.harness.plugins.api.drawing import draw_serial_case, draw_steps
+from sunder.harness.plugins.api.effects import Effects
 from sunder.harness.plugins.api.serial import Seen, Specification
 from sunder.harness.plugins.api.variation import list_scalars
 from sunder.history.generator import Ask
@@ -37,12 +56,18 @@ FAILURES_MAX = 5
 REFUTED_MAX = 6
 """The run stops looking after this many anomalies."""
 
+MISSES_MAX = 3
+"""The run stops looking for serial orders with an error after it has found none in this many cases."""
+
+SEARCHES_PER_METHOD, STEPS_MIN, STEPS_MAX = 12, 8, 48
+"""The search for effects tries this many sequences of calls for each method. They grow from the first length to the second."""
+
 TIME_FACTOR, TIME_NS_MIN = 6, 180_000_000_000
 """The serial runs may take this many times as long as the clients ran."""
 
 
 class _SerialInvoker:
-    """Each operation is one serial run. Its value has the arguments of `Caller.run_serially`."""
+    """Each operation is one serial run. Its value is the method of `Caller` that makes it."""
 
     def __init__(self, session: Session, process: str, node: str) -> None:
         self._caller: Caller = session.workload.connect(session.cluster, node, process)
@@ -51,7 +76,7 @@ class _SerialInvoker:
         return op
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
-        run = await self._caller.run_serially(*op.value)
+        run = await op.value(self._caller)
         return op.complete_as("ok", run) if run else op.complete_as("info", error="a call got no answer")
 
     def close(self) -> None:
@@ -65,7 +90,8 @@ class SerialRuns(Participant):
         signatures = test.workload_options.of_client
         number = min(max(SAMPLES_MIN, len(signatures)), SAMPLES_MAX)
         self._samples = [draw_serial_case(signatures, session.draw, i) for i in range(number)]
-        self._known = Specification()
+        self._declared = read_guarantee(session.header)
+        self._known = Specification(self._declared.accepted)
         self._clients: dict[str, OwnClient] = {}
         self._turns = count()
         self._is_shared = test.concurrency > 1 or bool(test.families)
@@ -108,6 +134,59 @@ class SerialRuns(Participant):
             # What later cases teach may change the judgment of earlier ones.
             while await self._explain(cases):
                 pass
+            if not (self._known.variation.random or any(map(self._known.find_refutation, cases))):
+                await self._compare_errors(dict(zip((key for key, _ in made), cases, strict=True)))
+                await self._show_effects()
+
+    async def _compare_errors(self, cases: dict[str, Seen]) -> None:
+        """Looks for serial orders in which the same calls fail. Repeats the reads that fail only in their case."""
+        known, misses, unreadable = self._known, Counter[str](), list[str]()
+        for key, seen in cases.items():
+            for failure in known.list_failures(seen):
+                wanted, error = failure.as_answer, name_error(failure.answer.value)
+                if failure.answer.type == "fail" and misses[error] < MISSES_MAX:
+                    for order in list_orders(seen.case, wanted.answers):
+                        if order not in known.list_runs(seen.case) and not known.is_explained(wanted):
+                            await self._run(seen.case, order, "quiet", seen.answers)
+                    misses[error] += not known.is_explained(wanted)
+                if failure.is_later and not failure.may_have_expired and not known.is_explained(wanted):
+                    unreadable.append(key)
+        for _ in range(REREADS_MIN if unreadable else 0):
+            await self.session.world.sleep(RETRY_NS)
+            await self._reread(
+                [(key, self._shared.cases[key]) for key in dict.fromkeys(unreadable[:REFUTED_MAX])]
+            )
+
+    async def _show_effects(self) -> None:
+        """Makes writes between reads, until each write and each condition has shown its effects."""
+        session, effects = self.session, Effects(self._declared, self._known.variation)
+        if not any(map(self._known.list_effects, self._samples)):
+            return  # the obligation `effects` says so
+        effects.add_answers(self._known.list_answers())
+        if self._failures < FAILURES_MAX:
+            self._begin()
+        for number in range(SEARCHES_PER_METHOD * len(self._declared.methods)):
+            if self._is_over() or not (wanted := effects.list_unproved_methods()):
+                return
+            random, length = Random(session.draw("steps", number)), min(STEPS_MIN + 2 * number, STEPS_MAX)
+            case = draw_steps(session.test.workload_options.of_client, wanted, random, length)
+            steps: list[Step] = await self._perform(partial(Caller.run_steps, case=case, wanted=wanted)) or []
+            for step in filter(effects.add_step, steps):
+                session.recorder.observe(STEP, msgspec.to_builtins(step, str_keys=True))
+            session.report_progress()
+
+    def _is_over(self) -> bool:
+        return self.session.world.now_ns() > self._end_ns or self._failures >= FAILURES_MAX
+
+    async def _perform(self, run: Callable[[Caller], Awaitable[Any]]) -> Any:
+        """Makes calls through the next node. Returns None if they get no answer."""
+        session = self.session
+        node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
+        if node not in self._clients:
+            invokers = partial(_SerialInvoker, session)
+            self._clients[node] = session.open_client(SERIAL, [node], invokers=invokers, is_recorded=False)
+        done = await self._clients[node].perform(Ask(SERIAL, value=run))
+        return done.value if done.type == "ok" else None
 
     async def _reread(self, made: Sequence[tuple[str, tuple[CaseRun, str]]]) -> dict[str, Answers]:
         """Returns the later answers of each case. The checker `availability` reports the cases that get none."""
@@ -154,7 +233,7 @@ class SerialRuns(Participant):
                 like = seen.answers | seen.later if is_later else seen.later | seen.answers
                 if not await self._run(seen.case, *wanted, like):
                     break
-            refuted += [methods] * (known.find_refutation(seen) is not None)
+            refuted += [methods] * (wanted is None and not known.is_explained(seen))
         return known.variation is not before and not refuted
 
     async def _slow_down_differences(self, cases: Sequence[Case]) -> None:
@@ -182,18 +261,12 @@ class SerialRuns(Participant):
         refused = _list_refused(seen or {})
         attempts = ATTEMPTS_MAX * len(session.world.nodes)
         while attempts:
-            if session.world.now_ns() > self._end_ns or self._failures >= FAILURES_MAX:
+            if self._is_over():
                 return False
-            node = session.world.nodes[next(self._turns) % len(session.world.nodes)]
-            if node not in self._clients:
-                invokers = partial(_SerialInvoker, session)
-                self._clients[node] = session.open_client(
-                    SERIAL, [node], invokers=invokers, is_recorded=False
-                )
             noise = self._find_noise() if self._is_shared and pace in ("disturbed", "slow") else None
             like = seen if pace == "spread" else None
-            done = await self._clients[node].perform(Ask(SERIAL, value=(case, order, pace, noise, like)))
-            run: SerialRun | None = done.value
+            calls = partial(Caller.run_serially, case=case, order=order, pace=pace, noise=noise, like=like)
+            run: SerialRun | None = await self._perform(calls)
             if run and not _list_refused(run.answers) <= refused:
                 refused |= _list_refused(run.answers)  # a refusal specifies something only if it comes again
             elif run:
@@ -220,7 +293,7 @@ class SerialRuns(Participant):
             return any(map(is_unique, list_scalars(answers)))
 
         writing = [*filter(shows_value, self._samples)] or [*filter(known.list_effects, self._samples)]
-        return min(writing, key=lambda each: len(each.prefix), default=None)
+        return min(writing, key=lambda each: sum(not call.seeks for call in each.prefix), default=None)
 
     def _begin(self) -> None:
         test, self._failures = self.session.test, 0
@@ -232,4 +305,4 @@ class SerialRuns(Participant):
 
 
 def _list_refused(answers: Answers) -> set[int]:
-    return {i for i, each in answers.items() if each.type == "fail"}
+    return {i for i, each in answers.items() if each.type == "fail" and each.is_sent}

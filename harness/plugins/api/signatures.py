@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from random import Random
-from typing import Any, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.plugins.api import arguments
 from sunder.harness.plugins.api.drawing import Choices, Signature
-from sunder.workloads.marks import KEY, MARK, NAMESPACE, VALUE, is_operation
+from sunder.workloads.marks import KEY, MARK, NAMESPACE, VALUE, Source, is_operation
 
 BY_NAME = {"key": KEY, "value": VALUE, "namespace": NAMESPACE}
 """What parameters with these names get, unless they have a hint other than `str`."""
+
+CONDITION_WORDS = frozenset(
+    {"create", "cas", "compare", "if", "unless", "nx", "setnx", "expected", "overwrite", "condition"}
+)
+"""A write has a condition if its name, or that of a parameter, has one of these words."""
 
 
 @lru_cache(64)
@@ -34,12 +40,33 @@ def _read_signature(name: str, method: Any) -> Signature:
         name=name,
         reads=getattr(method, MARK).reads,
         concurrent=getattr(method, MARK).concurrent,
+        required=frozenset(each.name for each in parameters.values() if _is_required(each)),
+        conditions=() if getattr(method, MARK).reads else _list_conditions(name, method),
         draw=partial(_draw_arguments, name, parameters),
         reads_all=all(each.annotation == NAMESPACE for each in parameters.values() if _is_required(each)),
     )
     for each in parameters.values():  # a mistake shows now, and not when the nodes have started
         _draw_arguments(name, {each.name: each.replace(default=each.empty)}, Choices(Random(0)))
     return found
+
+
+def _list_conditions(name: str, method: Any) -> tuple[str, ...]:
+    found = [
+        name if _is_required(each) else f"{name}({each.name})"
+        for each in _list_parameters(method).values()
+        if _names_condition(each.name) or _is_earlier(each.annotation)
+    ]
+    return tuple(
+        dict.fromkeys([name] * (getattr(method, MARK).conditional or _names_condition(name)) + found)
+    )
+
+
+def _names_condition(name: str) -> bool:
+    return any(word.lower() in CONDITION_WORDS for word in re.findall(r"[A-Z]?[a-z]+", name))
+
+
+def _is_earlier(hint: Any) -> bool:
+    return hint.kind == "earlier" if isinstance(hint, Source) else any(map(_is_earlier, get_args(hint)))
 
 
 @lru_cache(1024)

@@ -12,20 +12,23 @@ Fields that hold the same values, such as the revision of a write and that of a 
 together. A group that never tells two calls apart says nothing about their order, and may change with a fault, as the
 term of a leader does. So it is masked.
 
+A bug can look like such a field. So what is learned is only a proposal, until the user accepts it (accepted.py). A rule that
+the user has set replaces a stricter one that was learned.
+
 Masking can blind the check. So a difference in the shape of an answer, or in text that the client has sent, teaches
 nothing. It makes the case `random`, which the checker reports. No rule excuses such a difference either.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from itertools import combinations
-from typing import Any, Literal, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.harness.plugins.api.cases import Answer, Answers, Case, SerialRun
-
-Rule = Literal["rank", "equality", "sign", "masked"]
+from sunder.harness.plugins.api.accepted import HAS_RULE, RULES, Accepted, Proposal
+from sunder.harness.plugins.api.cases import Answer, Answers, Call, Case, SerialRun, name_error, show
 
 Field = tuple[str, str]
 """A method, and a path in its answers in which all items of a list count as one, such as `kvs[].version`."""
@@ -43,6 +46,8 @@ class Leaf(NamedTuple):
     second: Any
 
 
+RELATIVE = ("rank", "equality")
+
 MISSING = msgspec.UNSET
 """The value at a place that an answer does not have."""
 
@@ -50,21 +55,22 @@ MISSING = msgspec.UNSET
 class Variation:
     """The rules that some pairs of serial runs teach."""
 
-    def __init__(self, pairs: Sequence[Pair]) -> None:
+    def __init__(self, pairs: Sequence[Pair], accepted: Accepted | None) -> None:
+        """Without `accepted`, as in older histories, all learned rules hold, and all errors are equal."""
+        self._accepted = accepted
+        self._examples: dict[Field, Leaf] = {}
         self.unordered: set[Field] = set()
         """The lists whose order varies."""
-        self.rules: dict[Field, Rule] = {}
+        self.rules: dict[Field, str] = {}
         self.random: dict[bytes, Leaf] = {}
         """The first unexplained difference of each case whose serial runs disagree, by the identity of the case."""
         self._groups: dict[Field, int] = {}
         spread = [pair for pair in pairs if pair[2].pace == "spread"]
         pairs = [pair for pair in pairs if pair[2].pace != "spread"]
         for case, first, second in pairs:
-            self.unordered |= {
-                leaf.field
-                for i in first.order
-                for leaf in _find_shuffled(Leaf(i, (case.calls[i].method, ""), *_values(first, second, i)))
-            }
+            for whole in self._pair_answers(case, first.answers, second.answers):
+                self._examples |= {leaf.field: leaf for leaf in _find_shuffled(whole)}
+        self.unordered = {field for field in self._examples if not self._is_exact(field)}
         usable: list[list[Leaf]] = []
         for case, first, second in pairs:
             leaves, sent = [*self._zip_answers(case, first.answers, second.answers)], list_sent_texts(case)
@@ -76,13 +82,66 @@ class Variation:
         for case, first, second in spread:
             self._forget_ranks([*self._zip_answers(case, first.answers, second.answers)])
 
-    def compare(self, case: Case, seen: Answers, serial: Answers) -> list[Leaf]:
-        """Returns where two runs of a case differ, in the order of `serial`. Looks only at calls that both have."""
+    @cached_property
+    def proposals(self) -> dict[Field, Proposal]:
+        """The rules that serial runs need, and that the user has not accepted."""
+        found: dict[Field, Proposal] = {}
+        for field, leaf in sorted(self._examples.items()) if self._accepted is not None else ():
+            name, allowed = name_field(field), self._list_allowed(field)
+            rule = "unordered" if _are_lists(leaf) else self.rules.get(field, "masked")
+            if rule not in allowed:
+                seen = f"{name} was {show(leaf.first)} in one serial run, and {show(leaf.second)} in an equal one"
+                unfit = f", and the rule {allowed[-1]} does not fit" if allowed else ""
+                found[field] = Proposal(f"{name}{HAS_RULE}{rule}", seen + unfit)
+        return found
+
+    def get_rule(self, field: Field) -> str:
+        return self.rules.get(field) or self._loosen(field, "exact")
+
+    def _list_allowed(self, field: Field) -> tuple[str, ...]:
+        return () if self._accepted is None else self._accepted.list_rules(name_field(field))
+
+    def _is_exact(self, field: Field) -> bool:
+        return self._list_allowed(field) == ("exact",)
+
+    def _loosen(self, field: Field, needed: str) -> str:
+        """Returns the strictest accepted rule that is not stricter than the needed one. Without one, returns `needed`."""
+        allowed = self._list_allowed(field)
+        return next((each for each in RULES[RULES.index(needed) :] if each in allowed), needed)
+
+    def _may_loosen(self, field: Field) -> bool:
+        allowed = self._list_allowed(field)
+        return not allowed or any(each in allowed for each in RULES[RULES.index(self.rules[field]) + 1 :])
+
+    def needs_lesson(self, case: Case, seen: Answers, serial: Answers) -> bool:
+        """Whether two runs differ in a field with an accepted rule, whose group no serial runs have shown yet."""
+        leaves = self._zip_answers(case, seen, serial)
+        return any(e.first != e.second and e.field not in self.rules and self._is_related(e) for e in leaves)
+
+    def list_changes(self, case: Case, first: Answers, second: Answers, *writes: Call) -> list[Leaf]:
+        """Returns where two answers differ in more than what the database makes up."""
+        sent = list_sent_texts(Case((*writes, *case.calls)))
+        return [
+            leaf
+            for leaf in self._zip_answers(case, first, second)
+            if self._differs(leaf, sent) and not (self._is_related(leaf) and may_vary(leaf, sent))
+        ]
+
+    def compare(self, case: Case, seen: Answers, serial: Answers, *, to_accuse: bool = False) -> list[Leaf]:
+        """Returns where two runs of a case differ, in the order of `serial`. Looks only at calls that both have.
+
+        A rule that is only proposed may be too strict. So with `to_accuse`, a field that varies without an
+        accepted rule is masked.
+        """
         leaves, sent = [*self._zip_answers(case, seen, serial)], list_sent_texts(case)
-        groups = defaultdict[int, list[Leaf]](list)
+        if to_accuse:
+            doubtful = {each for each in self.proposals if not self._list_allowed(each)}
+            doubtful &= self.rules.keys()
+            leaves = [each for each in leaves if each.field not in doubtful or not may_vary(each, sent)]
+        groups = defaultdict[int | Field, list[Leaf]](list)
         for leaf in leaves:
             if self._is_related(leaf) and may_vary(leaf, sent):
-                groups[self._groups[leaf.field]].append(leaf)
+                groups[self._groups.get(leaf.field, leaf.field)].append(leaf)
         related = {id(leaf) for group in groups.values() for leaf in group}
         # The later one of two values that contradict each other is the one that differs.
         wrong = {
@@ -98,12 +157,10 @@ class Variation:
         """Whether only the relation of these values to the others of their group counts."""
         is_made_up = _is_made_up(leaf.first) and _is_made_up(leaf.second)
         is_mixed = _is_number(leaf.first) != _is_number(leaf.second)
-        return (
-            leaf.field in self._groups and is_made_up and not (is_mixed and self.rules[leaf.field] == "rank")
-        )
+        return is_made_up and self.get_rule(leaf.field) in (("equality",) if is_mixed else RELATIVE)
 
     def _differs(self, leaf: Leaf, sent: set[str]) -> bool:
-        rule = self.rules.get(leaf.field)
+        rule = self.get_rule(leaf.field)
         if _is_equal(leaf.first, leaf.second) or not may_vary(leaf, sent):
             return not _is_equal(leaf.first, leaf.second)
         return rule != "masked" and not (
@@ -112,7 +169,7 @@ class Variation:
 
     def _conflict(self, a: Leaf, b: Leaf) -> bool:
         """Whether two places relate to each other differently in the two runs."""
-        is_ranked = self.rules[a.field] == self.rules[b.field] == "rank"
+        is_ranked = self.get_rule(a.field) == self.get_rule(b.field) == "rank"
         if (
             is_ranked
             and all(map(_is_number, (a.first, a.second, b.first, b.second)))
@@ -121,13 +178,24 @@ class Variation:
             return True
         return (a.first == b.first) != (a.second == b.second)
 
-    def _zip_answers(self, case: Case, first: Answers, second: Answers) -> Iterator[Leaf]:
+    def _pair_answers(self, case: Case, first: Answers, second: Answers) -> Iterator[Leaf]:
         for i in second:
             if i in first:
-                yield from self._zip(Leaf(i, (case.calls[i].method, ""), *map(_value, (first[i], second[i]))))
+                yield Leaf(i, (case.calls[i].method, ""), self._read(first[i]), self._read(second[i]))
+
+    def _read(self, answer: Answer) -> Any:
+        if answer.type == "ok":
+            return answer.value
+        return Raised(answer.value, "" if self._accepted is None else name_error(answer.value))
+
+    def _zip_answers(self, case: Case, first: Answers, second: Answers) -> Iterator[Leaf]:
+        for whole in self._pair_answers(case, first, second):
+            yield from self._zip(whole)
 
     def _zip(self, leaf: Leaf) -> Iterator[Leaf]:
-        if leaf.field in self.unordered and _are_lists(leaf):
+        if _are_lists(leaf) and (
+            leaf.field in self.unordered or self._list_allowed(leaf.field) == ("unordered",)
+        ):
             leaf = leaf._replace(first=_sort(leaf.first), second=_sort(leaf.second))
         if parts := _split(leaf):
             for part in parts:
@@ -148,17 +216,25 @@ class Variation:
         for a, b in combinations(ranked, 2):
             group = self._groups[a.field]
             if group == self._groups[b.field] and (a.first - b.first) * (a.second - b.second) < 0:
-                self.rules |= {field: "equality" for field, its in self._groups.items() if its == group}
+                self.rules |= {
+                    field: self._loosen(field, "equality")
+                    for field, its in self._groups.items()
+                    if its == group
+                }
 
     def _learn(self, runs: list[list[Leaf]]) -> None:
         import networkx as nx
 
         changed = [leaf for leaves in runs for leaf in leaves if not _is_equal(leaf.first, leaf.second)]
+        self._examples |= {leaf.field: leaf for leaf in changed}
+        changed = [leaf for leaf in changed if not self._is_exact(leaf.field)]
         unsigned = {
             leaf.field for leaf in changed if not (_is_made_up(leaf.first) and _is_made_up(leaf.second))
         }
         texts = {leaf.field for leaf in changed if not (_is_number(leaf.first) and _is_number(leaf.second))}
-        self.rules = {leaf.field: "equality" if leaf.field in texts else "rank" for leaf in changed}
+        self.rules = {
+            e.field: self._loosen(e.field, "equality" if e.field in texts else "rank") for e in changed
+        }
         runs = [
             [each for each in leaves if each.field in self.rules and _is_made_up(each.first)]
             for leaves in runs
@@ -177,25 +253,26 @@ class Variation:
             for a, b in combinations(leaves, 2)
             if groups[a.field] == groups[b.field]
         ]
-        loose = set(unsigned)
+        loose = unsigned | {field for field, rule in self.rules.items() if rule not in RELATIVE}
         while related := [(a, b) for a, b in related if loose.isdisjoint((a.field, b.field))]:
             blamed = Counter(leaf.field for a, b in related if self._conflict(a, b) for leaf in (a, b))
             if not blamed:
                 break
-            worst = max(sorted(blamed), key=blamed.__getitem__)
-            if self.rules[worst] == "rank":
+            worst = max(sorted(blamed), key=lambda field: (self._may_loosen(field), blamed[field]))
+            if self.rules[worst] == "rank" and self._loosen(worst, "equality") == "equality":
                 self.rules[worst] = "equality"
             else:
                 loose.add(worst)
         telling = {groups[a.field] for a, b in related if a.first != b.first}
         for field in self.rules:
-            if field not in loose and groups[field] in telling:
+            allowed = self._list_allowed(field)
+            is_signed = "sign" in allowed or any(_is_number(e.first) for e in changed if e.field == field)
+            loosest = self._loosen(field, "sign" if is_signed and field not in unsigned else "masked")
+            is_set = self.rules[field] in allowed and loosest not in allowed
+            if field not in loose and (is_set or groups[field] in telling):
                 self._groups[field] = groups[field]
             else:
-                is_signed = field not in unsigned and any(
-                    _is_number(e.first) for e in changed if e.field == field
-                )
-                self.rules[field] = "sign" if is_signed else "masked"
+                self.rules[field] = loosest
 
 
 def list_sent_texts(case: Case) -> set[str]:
@@ -228,14 +305,8 @@ class Raised(NamedTuple):
     """Takes the place of the answer of a call that has failed."""
 
     error: Any
-
-
-def _value(answer: Answer) -> Any:
-    return answer.value if answer.type == "ok" else Raised(answer.value)
-
-
-def _values(first: SerialRun, second: SerialRun, call: int) -> tuple[Any, Any]:
-    return _value(first.answers[call]), _value(second.answers[call])
+    kind: str = ""
+    """What is compared of the error."""
 
 
 def _split(leaf: Leaf) -> list[Leaf]:
@@ -278,8 +349,9 @@ def may_vary(leaf: Leaf, sent: set[str]) -> bool:
 
 
 def _is_equal(first: Any, second: Any) -> bool:
-    both_raised = isinstance(first, Raised) and isinstance(second, Raised)
-    return both_raised or (first == second and isinstance(first, bool) == isinstance(second, bool))
+    if isinstance(first, Raised) and isinstance(second, Raised):
+        return first.kind == second.kind
+    return first == second and isinstance(first, bool) == isinstance(second, bool)
 
 
 def _are_alike(leaf: Leaf) -> bool:

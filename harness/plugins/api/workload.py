@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from sunder.harness.plugins.api.accepted import list_sources, read_statements
 from sunder.harness.plugins.api.cases import CASE, REREAD, ApiGuarantee, Case, list_smaller_cases
 from sunder.harness.plugins.api.drawing import Signature, draw_burst_case, draw_serial_case
 from sunder.harness.plugins.api.signatures import find_signatures
@@ -78,7 +80,16 @@ class Api(PassThrough, frozen=True, kw_only=True):
             tuple(each.name for each in marked),
             tuple(each.name for each in marked if not each.concurrent),
         )
-        return {"api": msgspec.to_builtins(ApiGuarantee(names, reads, sequential, level == "one node"))}
+        conditions = tuple(name for each in marked for name in each.conditions)
+        accepted = read_statements(database.client)
+        return {
+            "api": msgspec.to_builtins(
+                ApiGuarantee(names, reads, sequential, level == "one node", conditions, accepted)
+            )
+        }
+
+    def list_files(self, client: type) -> list[Path]:
+        return [each for each in list_sources(client) if isinstance(each, Path)]
 
     async def try_out(self, cluster: Cluster, node: str) -> str:
         """Calls each operation a few times, and counts them."""
@@ -96,7 +107,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
                 for i, call in enumerate(case.calls):
                     answer = await run.call(i, caller.lane(0))
                     answered |= {call.method} if answer.type == "ok" else set()
-                    errors[call.method] = str(answer.value)
+                    errors |= {} if call.seeks else {call.method: str(answer.value)}
         for method in sorted(errors.keys() - answered):
             raise ValueError(f"{method} never returned an answer: {errors[method]}")
         return f"{len(signatures)} operations"

@@ -87,3 +87,11 @@ def test_a_call_that_ends_before_it_begins_is_malformed() -> None:
 def test_an_answer_that_is_nested_too_deeply_is_not_judged() -> None:
     deep = json.loads("[" * 700 + "]" * 700)
     assert "nested too deeply" in judge(list_events([None, deep], [[None, "v2"]])).reason
+
+
+def test_a_pair_whose_call_was_not_sent_did_not_run() -> None:
+    case = {"burst": [{"method": "put"}, {"method": "put"}, {"method": "get"}]}
+    answers = {0: {}, 1: {}, 2: {"type": "fail", "is_sent": False}}
+    events = [f"0 invoke case {dump(case)} key=c1", f"0 ok case {dump(answers)} key=c1"]
+    proofs = judge([*list_events([None, "v2"], [[None, "v2"]]), *events]).proofs
+    assert any("never ran at once, such as get beside put" in each.text for each in proofs)
