@@ -63,6 +63,9 @@ class Bank(Checker):
             if expected is not None and not abs(_sum(balances) - expected) <= rounding:  # also true for NaN
                 message = f"the total of all accounts was {expected}, but a read (event {op.index}) found {_sum(balances)}"
                 found.append(anomaly("wrong-total", None, message, steps))
+            elif odd := [each for each in op.invoke.value or () if str(each) not in balances]:
+                message = f"the answer of a read (event {op.index}) does not fit its request: it lacks account {odd[0]}"
+                found.append(anomaly("nil-balance", odd[0], message, steps))
             elif not guarantee.negative and (
                 below := [a for a, b in balances.items() if b and b < -rounding]
             ):

@@ -129,12 +129,21 @@ def _wrong_type(method: str, arguments: Sequence[Any], answer: Any, description:
     )
 
 
+def repeats_steps(asked: Sequence[Sequence[Any]], done: Any) -> bool:
+    """Whether the answer of a transaction has the steps, the keys and the written values of its request."""
+    try:
+        pairs = zip(asked, done, strict=True)
+        return all(a[0] == f and a[1] == key and (f == "r" or a[2] == value) for a, (f, key, value) in pairs)
+    except (TypeError, ValueError):
+        return False
+
+
 def _check_steps(asked: Sequence[Sequence[Any]], done: Any, read: Any) -> None:
     """Checks a transaction's result.
 
     Raises ValidationError if its steps differ from the request, or if a read value has the wrong type.
     """
-    if [(f, key) for f, key, _ in done] != [(f, key) for f, key, _ in asked]:
+    if not repeats_steps(plain(asked), done):
         raise msgspec.ValidationError
     for f, _, value in done:
         msgspec.convert(value, read if f == "r" else Any)

@@ -24,6 +24,7 @@ from sunder.harness.core.cluster.answers import (
     check_answer,
     check_modelled_answer,
     has_text_for_number,
+    repeats_steps,
 )
 from sunder.harness.core.cluster.slips import SLIPS, describe_slip
 from sunder.harness.core.cluster.streams import Watcher
@@ -229,6 +230,8 @@ class DriverConnection:
         answer = await self._ask("perform", f, key, value)
         if answer is False:
             raise Definite(f"`perform` {UNCHANGED}")
+        if f == "txn" and not repeats_steps(value, answer):
+            raise Indefinite(f"the answer {repr(answer)[:200]} does not fit its request; {UNREADABLE}")
         is_list = isinstance(answer, list)
         if f == "get" and not is_list:
             raise UsageError(
