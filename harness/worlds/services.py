@@ -35,8 +35,8 @@ class Service(Protocol):
 
     name: str
 
-    async def has_reported_setup(self) -> bool:
-        """Whether a program in the container has written the record `antithesis_setup`."""
+    async def read_records(self) -> list[str]:
+        """Returns what the container's own programs have written for Antithesis since their last start."""
         ...
 
     async def list_folder(self, path: str) -> list[str]:

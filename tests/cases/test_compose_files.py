@@ -217,3 +217,24 @@ def test_no_fault_hits_a_service_that_excludes_it(tmp_path: Path) -> None:
     assert (killed, paused) == ({"db2", "db3"}, {"db1", "db2", "db3"})
     refused = case.sunder(f"{TEMPLATE} --faults '[{{at: 1s, fault: kill, nodes: db1}}]' --dry-run")
     assert refused.returncode == exits.USAGE and "rules out kill for db1" in refused.stderr
+
+
+@pytest.mark.docker
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("bug", "turns", "verdict", "reason"),
+    [
+        ("", "itertools.count()", "valid", "commands"),
+        ("1", "itertools.count()", "invalid", "a read sees the last write"),
+        ("", "range(2)", "unknown", "workload had finished before the first pause"),
+        ("", "time.sleep(999)", "unknown", "no program has evaluated an assertion"),
+    ],
+)
+def test_the_program_of_a_container_can_be_the_workload(
+    tmp_path: Path, bug: str, turns: str, verdict: str, reason: str
+) -> None:
+    case, program = copy_case(tmp_path, "template-without-commands"), tmp_path / "workload.py"
+    program.write_text(program.read_text().replace("itertools.count()", turns))
+    change(case, "workload", annotations={"com.antithesis.exclude.faults": "all"})
+    result = case.judge(f"{TEMPLATE} --nemesis pause --nemesis-interval 2s --time 5s", BUG=bug)
+    assert result["verdict"] == verdict and reason in result["message"], result["message"]

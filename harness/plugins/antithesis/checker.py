@@ -6,8 +6,11 @@ be started, and otherwise `info`. The checker `logs` judges the assertions that 
 
 import msgspec
 
+from sunder.checkers.health.crashes import FINISHED
+from sunder.checkers.health.expected import disruptions
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.logs import last_fault, when
+from sunder.checkers.observations import list_exits
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -21,13 +24,18 @@ from sunder.checkers.verdict import (
     mark_met,
     mark_unmet,
 )
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import TEST_COMMAND
 
 DRIVERS = ("parallel_driver_", "serial_driver_", "singleton_driver_", "anytime_")
 """The prefixes of the commands that run under faults."""
 
 LAST = ("eventually_", "finally_")
+
+OWN_CHECKS = "own-checks"
+"""The observation in a run without drivers: how many conditions the programs of each container have evaluated."""
+
+UNTIMED = "how long the containers' programs sent requests, because an SDK reports only the first success of an assertion"
 
 
 class Ended(msgspec.Struct):
@@ -58,6 +66,9 @@ class Commands(Checker):
             skipped = [
                 msgspec.convert(op.value, str) for op in history.select_observations("skipped-command")
             ]
+            own = [
+                msgspec.convert(op.value, dict[str, int]) for op in history.select_observations(OWN_CHECKS)
+            ]
         except msgspec.ValidationError as problem:
             raise Undecidable(f"the end of a test command is malformed: {problem}") from None
         failed: dict[str, list[tuple[Operation, Ended]]] = {}
@@ -72,14 +83,16 @@ class Commands(Checker):
             if any(op.index < fault.end and fault.index < op.end for op in drivers)
         }
         unmet = [family for family in history.header.families if family not in met]
+        remarks = [f"the commands under {' and '.join(unmet)}, because none ran at that time"] * bool(unmet)
         return conclude(
             history,
             self,
             [_describe_failure(history, each) for each in failed.values()],
             evidence={"commands": len(ran), "succeeded": sum(op.type == "ok" for op, _ in ran)},
-            proofs=[] if failed else [_prove(history, ran, skipped, has_met_faults=bool(met))],
-            not_judged=[f"the commands under {' and '.join(unmet)}, because none ran at that time"]
-            * bool(unmet),
+            proofs=[]
+            if failed
+            else [_prove(history, ran, skipped, own[-1] if own else None, has_met_faults=bool(met))],
+            not_judged=[UNTIMED] if own else remarks,
         )
 
 
@@ -93,8 +106,35 @@ def _describe_failure(history: History, failed: list[tuple[Operation, Ended]]) -
     return msgspec.structs.replace(found, trace=ended.output, origin=f"command/{op.key}")
 
 
+def _prove_own_load(history: History, checks: dict[str, int]) -> Proof:
+    """Proves that a container's own program has checked the database, and had not finished before the faults."""
+    name, checking = Commands.name, [each for each in checks if checks[each]]
+    if not checking:
+        return mark_unmet(
+            name,
+            "no container has a driver, and no program has evaluated an assertion after `setup_complete`, so nothing was "
+            "tested: add a command such as /opt/antithesis/test/v1/NAME/parallel_driver_write, or use an SDK",
+        )
+    firsts = {family_of(op): op.invoke.time for op in reversed(disruptions(history))}
+    finished = {each.node: each.running_ns for each in list_exits(history) if each.how == FINISHED}
+    for family, at_ns in firsts.items():
+        if all(each not in history.header.nodes and finished.get(each, NEVER) < at_ns for each in checking):
+            return mark_unmet(
+                name, f"{checking[0]} had finished before the first {family}: let it run longer"
+            )
+    scope = Scope.of_run(history, sum(checks.values()), "assertions", checking)
+    return mark_met(
+        name, f"there is no driver, and the programs of {', '.join(checking)} evaluated assertions", scope
+    )
+
+
 def _prove(
-    history: History, ran: list[tuple[Operation, Ended]], skipped: list[str], *, has_met_faults: bool
+    history: History,
+    ran: list[tuple[Operation, Ended]],
+    skipped: list[str],
+    own: dict[str, int] | None,
+    *,
+    has_met_faults: bool,
 ) -> Proof:
     name, succeeded = Commands.name, [str(op.key) for op, _ in ran if op.type == "ok"]
     has_recovered = any(each.startswith(LAST) for each in succeeded)
@@ -110,6 +150,8 @@ def _prove(
             )
     if skipped:
         return mark_unmet(name, skipped[0])
+    if own is not None:
+        return _prove_own_load(history, own)
     if not any(each.startswith((*DRIVERS, *LAST)) for each in succeeded):
         return mark_unmet(name, "no driver and no final check has finished, so nothing was tested")
     if history.header.families and not has_met_faults:

@@ -31,7 +31,9 @@ class Antithesis(sunder.Database):
 
     async def formed(self, cluster):
         for service in () if self.is_set_up else list_services(cluster.world):
-            self.is_set_up = self.is_set_up or await service.has_reported_setup()
+            self.is_set_up = self.is_set_up or any(
+                '"antithesis_setup"' in line for line in await service.read_records()
+            )
         if not self.is_set_up:
             await asyncio.sleep(0.5)
             raise LookupError("no container has reported `setup_complete` yet")

@@ -1,7 +1,7 @@
 """Runs the commands of an Antithesis test template, at the moments that their prefixes ask for.
 
 One run is what Antithesis calls a timeline. The seed chooses one template, one `first_` command, the drivers, and one
-`eventually_` or `finally_` command.
+`eventually_` or `finally_` command. Without drivers, the containers' own programs are the workload.
 """
 
 from __future__ import annotations
@@ -9,18 +9,18 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core.interpreter import Worker
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
-from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, Ended
+from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, OWN_CHECKS, Ended
 from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Service, list_services
 from sunder.history.generator import MS, NEVER, Ask, Context, Generator, Pending, Step
 from sunder.history.op import NEMESIS, TEST_COMMAND, Op
@@ -84,7 +84,7 @@ class Template(Participant):
         self._healing = asyncio.Lock()
 
     async def set_up(self) -> None:
-        """Finds the commands, and runs a `first_` command. Raises UsageError if there is no template."""
+        """Finds the commands, and runs a `first_` command. Raises UsageError if the chosen template is unknown."""
         self._commands = await self._choose_template()
         self._last = self._choose(self._select(*LAST), "last")
         self._background.append(self.session.world.spawn(self._watch(), name="template-files"))
@@ -113,6 +113,10 @@ class Template(Participant):
 
     async def finish(self) -> None:
         """Runs the final check, and collects the remaining assertions."""
+        if not self._select(*DRIVERS):
+            services = list_services(self.session.world)
+            counts = {each.name: count_checks(await each.read_records()) for each in services}
+            self.session.recorder.observe(OWN_CHECKS, counts)
         last = self._last
         if last and last.name.startswith(FINALLY) and self._interrupted:
             if (other := self._choose(self._select(EVENTUALLY), "last")) is None:
@@ -141,14 +145,11 @@ class Template(Participant):
                         Command(name, f"{TEMPLATES}/{template}/{name}", service)
                     )
         names = sorted(name for name in found if any(each.name.startswith(DRIVERS) for each in found[name]))
-        if not names:
-            raise UsageError(
-                f"no container has a test template: add a command such as {TEMPLATES}/NAME/{PARALLEL}write to an image"
-            )
+        names = names or sorted(found)
         name = getattr(self.session.database, "template", "") or self._choose(names, "name") or ""
-        if name not in names:
+        if name and name not in names:
             raise refuse_unknown("template", name, names)
-        return found[name]
+        return found.get(name, [])
 
     def _select(self, *prefixes: str) -> list[Command]:
         return [each for each in self._commands if each.name.startswith(prefixes)]
@@ -251,8 +252,9 @@ class Template(Participant):
 
     async def _watch(self) -> None:
         """Collects the assertions of shell scripts, and grants quiet periods."""
+        with_commands = dict.fromkeys(each.service for each in self._commands)
         while True:
-            for service in dict.fromkeys(each.service for each in self._commands):
+            for service in with_commands if self._select(*DRIVERS) else list_services(self.session.world):
                 await self._collect(service, SHARED_OUTPUT)
                 for line, _, _ in await self._read_new_lines(service, QUIET):
                     request, _, seconds = line.partition(" ")
@@ -304,6 +306,21 @@ class _Pausable(msgspec.Struct, frozen=True):
                 min(ask.until + lag_ns, ctx.time + 100 * MS)
             )  # a quiet period may begin at any time
         return ask, _Pausable(gen, self.template, lag_ns)
+
+
+def count_checks(records: Sequence[str]) -> int:
+    """Counts the conditions that a container's programs have evaluated. Those before `setup_complete` tested no fault."""
+    checks = 0
+    for line in records:
+        with suppress(msgspec.DecodeError):  # the checker `logs` judges such lines
+            match msgspec.json.decode(line):
+                case {"antithesis_setup": _}:
+                    checks = 0
+                case {"antithesis_assert": {"hit": True, "assert_type": "always" | "sometimes"}}:
+                    checks += 1
+                case _:
+                    pass
+    return checks
 
 
 async def _cancel(tasks: Sequence[asyncio.Task[Any]]) -> None:

@@ -80,9 +80,9 @@ class ContainerService:
     """The file that gets the output of the commands."""
     _running: set[str] = field(default_factory=set[str])
 
-    async def has_reported_setup(self) -> bool:
+    async def read_records(self) -> list[str]:
         files = [await self.read_lines(path) for path in (SHARED_OUTPUT, OWN_OUTPUT, SDK_FILE)]
-        return any('"antithesis_setup"' in line for lines in files for line in lines)
+        return [line for lines in files for line in lines]
 
     async def list_folder(self, path: str) -> list[str]:
         def read(api: Any) -> list[str]:
