@@ -13,7 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee, guarantee_of
 from sunder.checkers.health import departures, expected, logs
 from sunder.checkers.health.expected import Window
 from sunder.checkers.health.faults import HEAL_OF, family_of
-from sunder.checkers.observations import is_partial, select_records
+from sunder.checkers.observations import is_partial, list_exits, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -187,13 +187,19 @@ class _Node:
             self.crashes.setdefault(crash.origin, crash)
 
     def _add_managed(self, ended: Exit) -> None:
-        """A manager may stop its server because of a fault on any node, for example to follow a new leader."""
+        """A manager may stop its server because of a fault on any node, for example to follow a new leader.
+
+        A program counts as a manager only if some server of this run was started again.
+        """
+        has_manager = any(each.how == REPLACED for each in list_exits(self._history))
         what = "was replaced" if ended.how == REPLACED else "exited"
         what = f"the server on {self._node} {what}{logs.when(ended.at_ns)}"
-        if (ended.how == REPLACED and self._up is None) or _follows_fault(self._history, ended):
+        if (ended.how == REPLACED and self._up is None) or (
+            has_manager and _follows_fault(self._history, ended)
+        ):
             self.unjudged.append(f"{what}, perhaps on purpose")
         else:
-            self._doubts.append(f"{what} without a fault, and only its parent knows why: read its log")
+            self._doubts.append(f"{what}, and only its parent knows why: read its log")
 
     def _may_end(self, ended: Exit, alarm: Match | None) -> bool:
         """Whether a service without faults may have finished, or may be a client that has given up under a fault."""
@@ -281,7 +287,11 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
     for op in history.nemesis:
         is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
         if op.f in ("custom", "end-custom") and op.possible and is_near:
-            clean = ("exit status 0", "", UNSEEN, RESTARTED, VANISHED) if family_of(op) in stopping else ()
+            clean = (
+                ("exit status 0", "", UNSEEN, RESTARTED, VANISHED, MANAGED)
+                if family_of(op) in stopping
+                else ()
+            )
             is_hit = ended.node in expected.nodes_hit(op, history.header.nodes)
             if is_hit and ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED, *clean):
                 return True

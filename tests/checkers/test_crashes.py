@@ -11,7 +11,17 @@ from sunder.harness.judging import failure_names
 from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results.report.page import render
-from sunder.history.alarms import LEFT_CLUSTER, REPLACED, RESTARTED, STARTING_CLUSTER, Exit, Match, Processes
+from sunder.history.alarms import (
+    LEFT_CLUSTER,
+    MANAGED,
+    REPLACED,
+    RESTARTED,
+    STARTING_CLUSTER,
+    VANISHED,
+    Exit,
+    Match,
+    Processes,
+)
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import NEMESIS, Header, Op
@@ -48,7 +58,14 @@ def run(
 ) -> History:
     """Returns a history in which each fault takes one second. `lines` are in the log of the first node that exits."""
     nodes, now = ("n1", "n2"), [0]
-    journal = MemoryJournal(Header(system="db", nodes=nodes, guarantees={"crashes": terms, "logs": True}))
+    journal = MemoryJournal(
+        Header(
+            system="db",
+            nodes=nodes,
+            others=more.pop("others", ()),
+            guarantees={"crashes": terms, "logs": True},
+        )
+    )
     recorder = Recorder(journal, lambda: now[0])
     recorder.complete(recorder.invoke(Op(0, "invoke", "get", "x")).complete_as("ok", []))
     for second, f, family, seen in faults or ():
@@ -57,7 +74,9 @@ def run(
         invoked = recorder.invoke(Op(NEMESIS, "invoke", f, None, {"nodes": ["n1"]}, meta=meta))
         now[0] += SECOND
         recorder.complete(invoked.complete_as("ok", {"verified": True, **seen}))
-    recorder.observe("processes", Processes(tuple(exits), more.pop("down", {})))
+    recorder.observe(
+        "processes", Processes(tuple(exits), more.pop("down", {}), more.pop("up", msgspec.UNSET))
+    )
     recorder.observe("logs", {"n1": [], "n2": [], exits[0].node if exits else "n1": lines or []}, **more)
     return read_journal(journal.bytes())
 
@@ -207,6 +226,45 @@ def test_a_replaced_server_has_crashed_only_if_nothing_stopped_it(how: str, last
     crashes, _ = verdicts(run([msgspec.structs.replace(ended(3), how=how)], [logged(3, last, "last")]))
     assert crashes.valid == valid
     assert ("was replaced at 3.000 s" in str(crashes.not_judged)) == (how == REPLACED)
+
+
+@pytest.mark.parametrize(
+    ("hows", "second", "valid"),
+    [
+        ([VANISHED], 3, "invalid"),
+        ([MANAGED], 3, "unknown"),
+        ([REPLACED, MANAGED], 3, "valid"),
+        ([REPLACED], 1, "unknown"),
+        ([REPLACED], 70, "unknown"),
+    ],
+)
+def test_only_a_manager_and_a_fault_explain_the_end_of_a_daemon(
+    hows: list[str], second: int, valid: Valid
+) -> None:
+    exits = [msgspec.structs.replace(ended(second), how=how) for how in hows]
+    assert verdicts(run(exits, faults=FILLED, up={"n1": "ready", "n2": "ready"}))[0].valid == valid
+
+
+@pytest.mark.parametrize(
+    ("is_job", "second", "status", "valid"),
+    [
+        (True, 1, 0, "valid"),
+        (False, 1, 0, "unknown"),
+        (True, 1, 1, "invalid"),
+        (True, 3, 1, "unknown"),
+        (True, 3, 139, "invalid"),
+        (False, 3, 1, "invalid"),
+    ],
+)
+def test_a_service_without_faults_may_end_only_as_a_job(
+    is_job: bool, second: int, status: int, valid: Valid
+) -> None:
+    end = msgspec.structs.replace(ended(second, status, node="init"), is_job=is_job)
+    assert verdicts(run([end], faults=FILLED, others=("init",)))[0].valid == valid
+
+
+def test_a_node_is_back_only_if_it_was_seen() -> None:
+    assert "nothing shows that n2 was back" in verdicts(run([], up={"n1": "ready"}))[0].reason
 
 
 def test_an_uncaught_exception_during_sigterm_is_a_crash() -> None:

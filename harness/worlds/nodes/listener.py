@@ -29,7 +29,7 @@ PASSIVE = WRAPPERS | {"sleep", "tail", "cat", "tee", "su", "tini", "dumb-init", 
 """Programs that never decide to stop a server."""
 
 GONE_NS = 5_000_000_000
-"""How long to wait for a new server, or for the exit of the whole program, which says more."""
+"""Without a manager, how long to wait for a new server, or for the exit of the whole program, which says more."""
 
 EPHEMERAL = range(32768, 61000)
 """The ports that Linux chooses if a program names none."""
@@ -80,7 +80,7 @@ class Listener:
         if old and new and new[:2] == old[:2]:  # only its first thread has exited
             self._ended = None
             return None
-        if ended and not (new or is_last or asked_ns > ended.at_ns + GONE_NS):
+        if ended and not (new or is_last or (asked_ns > ended.at_ns + GONE_NS and not ended.has_manager)):
             return None
         self.server, self._running_ns, self._ended = new, asked_ns, None
         if ended and new:

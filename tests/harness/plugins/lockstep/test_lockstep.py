@@ -67,7 +67,7 @@ def failed(failure: tuple[Path, str], tmp_path: Path) -> Path:
 
 @pytest.mark.slow
 def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(place: Path) -> None:
-    faults = "partition,kill,stop,pause,throttle,clock,network,power,slow-disk,client"
+    faults = "partition,kill,stop,new-address,pause,throttle,clock,network,power,slow-disk,client"
     words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
     for padding in ("", "x" * 3000):
         printed = sunder(words, place, PADDING=padding)

@@ -17,7 +17,7 @@ from sunder.harness.worlds.nodes import agent, programs
 from sunder.harness.worlds.nodes import node as nodes
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import Program
-from sunder.history.alarms import REPLACED, RESTARTED
+from sunder.history.alarms import MANAGED, REPLACED, RESTARTED, VANISHED
 
 SERVER = """
 import os, signal, socket, sys, time
@@ -240,3 +240,20 @@ def test_the_errors_of_an_agent_are_not_in_the_logs_of_the_database(
         assert [*node.log_files.outputs(0)] == [str(folder / "server" / "log")]
 
     play(folder, "SERVER reopens", scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rest", "how"),
+    [("sleep 600", VANISHED), (f"{sys.executable} -c 'import time; time.sleep(600)'", MANAGED)],
+)
+def test_a_kill_does_not_hide_the_exit_of_a_daemon(folder: Path, rest: str, how: str) -> None:
+    async def scene(node: RunningNode) -> None:
+        await appears(folder / "serving")
+        await node.notice_exits()
+        (folder / "go").touch()
+        while not await node.refuses():
+            await asyncio.sleep(0.01)
+
+    node = play(folder, f"setsid -f SERVER exits; exec {rest}", scene)
+    assert [each.how for each in node.exits if not each.cause] == [how]
