@@ -25,7 +25,18 @@ EXIT = "exit"
 _REFUSED = re.compile(r"connection ?refused|ECONNREFUSED", re.IGNORECASE)
 _OF_DISK = re.compile(r"no space left|ENOSPC|input/output error|\bEIO\b|corrupt|checksum", re.IGNORECASE)
 
-SPARE_DISKS = ("partition", "network", "clock", "client", "pause", "throttle", "kill", "stop", "slow-disk")
+SPARE_DISKS = (
+    "partition",
+    "network",
+    "clock",
+    "client",
+    "pause",
+    "throttle",
+    "kill",
+    "stop",
+    "new-address",
+    "slow-disk",
+)
 """The families that leave every file intact."""
 
 
