@@ -158,6 +158,7 @@ def _verdict(
         "operations": f"{run.timeline.tally().total:,}",
         "faults": _faults(run),
         "tested": coverage.in_words(run.history, result.obligations, result.checks),
+        "controls": coverage.describe_controls(run.history),
         "down": costs.in_words(cost) if (cost := costs.read_costs(result.checks)) else None,
         "planted bug": header.config.get("mutant"),
     }
