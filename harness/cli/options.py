@@ -162,22 +162,32 @@ def memory_bytes(text: str) -> int:
 
 
 def with_limits(command: Callable[..., int]) -> Callable[..., int]:
-    """Adds the options that limit the cost of judging. The command gets them as `allowed`, an `ResourceLimits`.
+    """Like `with_memory_limit`, but also adds the option that limits the time for judging."""
+
+    @with_memory_limit
+    @option("--time", "time limit for each path, such as 60s  [default: 10m]", "DURATION")
+    @wraps(command)
+    def run_in_time(allowed: resource_limits.ResourceLimits, time: str | None, **rest: Any) -> int:
+        if time is not None:
+            allowed.seconds = positive_seconds("--time", time)
+        return command(allowed=allowed, **rest)
+
+    return run_in_time
+
+
+def with_memory_limit(command: Callable[..., int]) -> Callable[..., int]:
+    """Adds `--memory`. The command gets it in `allowed`, a `ResourceLimits`.
 
     If the command exceeds a limit, it prints a message and returns the exit code for `unknown`.
     """
 
     @option("--memory", "memory limit, such as 4GB  [default: 3/4 of the free memory]", "AMOUNT")
-    @option("--time", "time limit for each path, such as 60s  [default: 10m]", "DURATION")
     @wraps(command)
-    def run_with_limits(memory: str | None, time: str | None, **rest: Any) -> int:
+    def run_with_limits(memory: str | None, **rest: Any) -> int:
         from sunder.checkers.verdict import OverBudget
         from sunder.harness.common import exits, screen
 
-        allowed = resource_limits.ResourceLimits(
-            None if memory is None else memory_bytes(memory),
-            resource_limits.SECONDS if time is None else positive_seconds("--time", time),
-        )
+        allowed = resource_limits.ResourceLimits(None if memory is None else memory_bytes(memory))
         try:
             return command(allowed=allowed, **rest)
         except (OverBudget, MemoryError) as problem:

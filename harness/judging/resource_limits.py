@@ -110,7 +110,7 @@ class ResourceLimits:
         self.spent = {}
         before = patience.set(max(1.0, self.seconds / SECONDS))
         try:
-            with self._limit_memory(), _alarm(self.seconds, self._over, _AGAIN_SECONDS):
+            with self.memory(), _alarm(self.seconds, self._over, _AGAIN_SECONDS):
                 yield
         finally:
             patience.reset(before)
@@ -149,7 +149,8 @@ class ResourceLimits:
             raise OverBudget(f"stopped at the time limit of {self.seconds:g} s; raise --time")
 
     @contextmanager
-    def _limit_memory(self) -> Generator[None]:
+    def memory(self) -> Generator[None]:
+        """Limits the memory of the `with` block. Start no real nodes in it, because processes inherit the limit."""
         # RLIMIT_DATA also counts allocated memory that was never used, so set the limit relative to the memory that is
         # allocated now.
         allocated, resident = (

@@ -21,6 +21,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.plan import families_in
 from sunder.harness.core.test import Test
 from sunder.harness.judging import failure_names, run_files, sources
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Failure, Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.judging.windows import judge_windows
@@ -129,9 +130,16 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
         return [(v, a) for v in verdicts if v.fails for a in v.anomalies]
 
 
-def read(path: Path) -> Input:
-    """Reads a run folder, a capsule, a schedule or a history. Raises UsageError if it cannot be read."""
-    path = sources.open_source(path)
+def read(path: Path, allowed: ResourceLimits | None = None) -> Input:
+    """Reads a run folder, a capsule, a schedule or a history.
+
+    Raises UsageError if it cannot be read, and MemoryError if it needs more memory than is allowed.
+    """
+    with (allowed or ResourceLimits()).memory():
+        return _read(sources.open_source(path))
+
+
+def _read(path: Path) -> Input:
     try:
         if not path.is_file() or (
             path.name in capsule.PARTS and (path.parent / run_files.SETTINGS).is_file()

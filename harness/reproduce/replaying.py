@@ -46,6 +46,7 @@ def replay(
     times: int = 1,
     saves: bool = False,
     seconds_max: float | None = None,
+    allowed: resource_limits.ResourceLimits | None = None,
     watch: Watch = nullcontext,
 ) -> Result:
     """Runs a schedule `times` times with the settings from `inputs.settings_in`. `Result.attempts` sums them up.
@@ -54,13 +55,15 @@ def replay(
     unknown, stops at the first invalid attempt, and returns the worst one.
 
     With `saves`, each attempt gets a run folder. Raises UsageError if the original run did not finish, or if a simulated
-    attempt takes longer than `seconds_max`.
+    attempt takes longer than `seconds_max`. Raises MemoryError if it needs more memory than is `allowed`.
     """
     if times < 1:
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
     check_finished(source)
     note_changes(source.environment)
-    world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
+    limited = (allowed or resource_limits.ResourceLimits()).memory
+    with limited():
+        world, schedule = find_world(settings.world), aim(source.pace(settings.world), settings.world)
     # In a deterministic world of real programs, sunder's own work affects the timing of the nodes. Choosing operations and faults is a part
     # of this work. So the repeated run must choose them again, or its history would differ.
     from_seed = is_repeatable(source, settings) and not world.simulated
@@ -70,11 +73,14 @@ def replay(
         planned = None if is_original else variant(schedule, settings.world, number)
         try:
             with resource_limits.at_most(seconds_max if world.simulated else None):
-                return _run(settings, planned, source.folder if is_original else None, saves, watch)
+                result = _run(settings, planned, source.folder if is_original else None, saves, watch)
         except resource_limits.TimeIsUp:
             raise UsageError(
                 f"{source.name} was stopped after {seconds_max:g} s, so it has no verdict: raise --time"
             ) from None
+        if world.simulated and "\nMemoryError" in result.error:
+            raise MemoryError
+        return result
 
     changed: list[str] = []
 
@@ -90,7 +96,8 @@ def replay(
             )
         yield from map(attempt, range(1, max(times, SEEDS_AFTER_PASS * is_doubtful)))
 
-    result = _compare(source, attempts())
+    with limited() if world.simulated else nullcontext():
+        result = _compare(source, attempts())
     assert result.attempts is not None
     if (
         result.reproduced

@@ -10,13 +10,14 @@ import click
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.config import seeds_of
 from sunder.harness.cli.commands import run as running
-from sunder.harness.cli.options import FILE, count_option, option, with_json, with_plugins
+from sunder.harness.cli.options import FILE, count_option, option, with_json, with_memory_limit, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, replaying
@@ -41,6 +42,7 @@ from sunder.nemeses.schedule import encode_schedule
     "COUNT",
 )
 @option("--dry-run", "print the schedule as JSON, to edit and replay it, and run nothing")
+@with_memory_limit
 @with_json
 def replay(
     path: Path,
@@ -51,6 +53,7 @@ def replay(
     branches: str | None,
     dry_run: bool,
     as_json: bool,
+    allowed: ResourceLimits,
     **own: Any,
 ) -> int:
     """Repeat a saved run.
@@ -71,7 +74,7 @@ def replay(
         )
     if branches is not None and until is None:
         raise UsageError("--branches needs the time from which to continue: add --until")
-    source = inputs.read(path)
+    source = inputs.read(path, allowed)
     replaying.check_finished(source)
     if dry_run:
         screen.lines(encode_schedule(source.schedule).decode().rstrip())
@@ -92,6 +95,7 @@ def replay(
         times=times,
         saves=not find_world(settings.world).simulated,
         seconds_max=resource_limits.SECONDS if time is None else positive_seconds("--time", time),
+        allowed=allowed,
         watch=running.watch_run,
     )
     if as_json:

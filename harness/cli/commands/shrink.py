@@ -1,5 +1,6 @@
 """`sunder shrink`: reduces a failing run to the events that cause the failure, and writes a regression test."""
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -7,13 +8,14 @@ import click
 
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.cli.commands import run as running
-from sunder.harness.cli.options import FILE, option, with_plugins
+from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import emitting, inputs, replaying, smallest
 from sunder.harness.reproduce.shrinking import Shrunk
@@ -37,8 +39,15 @@ from sunder.workloads import find_workload
 @option(
     "--budget", "time limit; a search that stops early may leave unnecessary events", "DURATION", default="5m"
 )
+@with_memory_limit
 def shrink(
-    path: Path, anomaly: str | None, emit: Path | None, world: str | None, budget: str, **own: Any
+    path: Path,
+    anomaly: str | None,
+    emit: Path | None,
+    world: str | None,
+    budget: str,
+    allowed: ResourceLimits,
+    **own: Any,
 ) -> int:
     """Reduce a failing run to the events that cause the failure.
 
@@ -55,12 +64,13 @@ def shrink(
     budget_seconds = budget_of(budget)
     if emit is not None:
         emitting.check_writable(emit)
-    source = inputs.read(path)
+    source = inputs.read(path, allowed)
     wanted = source.choose_failures(anomaly)
     if source.settings.mutant is not None and apply.current() is None:
         return running.repeat_with_mutant(source.settings.mutant)
     replaying.note_changes(source.environment)
-    settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
+    with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
+        settings, shrunk = smallest.shrink(source, own, wanted, budget_seconds, world)
     return conclude(source, settings, shrunk, emit)
 
 

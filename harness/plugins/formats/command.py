@@ -5,10 +5,11 @@ from pathlib import Path
 
 import click
 
-from sunder.harness.cli.options import FILE, option, writing
+from sunder.harness.cli.options import FILE, option, with_memory_limit, writing
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.histories import read_history
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.sources import history_file
 from sunder.harness.plugins.formats import export as formats
 from sunder.history.history import Malformed
@@ -19,7 +20,8 @@ from sunder.history.history import Malformed
 @option("--edn", "Jepsen's history.edn, the only format so far")
 @option("--key", "export only this key, as the history of a single object", "NAME")
 @option("-o --output", "write to this file  [default: standard output]", "FILE")
-def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
+@with_memory_limit
+def export(path: Path, edn: bool, key: str | None, output: Path | None, allowed: ResourceLimits) -> int:
     """Write a history in the format of another tool.
 
     Operations on registers become read, write and cas; those on sets and counters become add and read. Histories with
@@ -31,7 +33,11 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None) -> int:
     """
     if not edn:
         raise UsageError("choose a format: add --edn")
-    file = history_file(path)
+    with allowed.memory():
+        return _export(history_file(path), key, output)
+
+
+def _export(file: Path, key: str | None, output: Path | None) -> int:
     try:
         exported = formats.edn(read_history(file).history, key)
     except Malformed as problem:

@@ -12,13 +12,14 @@ from typing import Any
 
 import click
 
-from sunder.harness.cli.options import FILE, count_option, with_plugins
+from sunder.harness.cli.options import FILE, count_option, with_memory_limit, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.core import execution
+from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.plugins.lockstep.protocol import TRACE
 from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
 from sunder.harness.plugins.lockstep.world import Lockstep
@@ -32,7 +33,8 @@ LINE_BYTES_MAX = 1_000
 @click.argument("run", type=FILE)
 @with_plugins
 @count_option("--times", "how often to repeat the run, if no difference shows", default=2)
-def first_difference(run: Path, times: int, **own: Any) -> int:
+@with_memory_limit
+def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any) -> int:
     """Show where two runs of one seed begin to differ in lockstep.
 
     It repeats the run, and compares each system call, message and write. If the run folder has a trace, that is the first run.
@@ -40,7 +42,7 @@ def first_difference(run: Path, times: int, **own: Any) -> int:
     \b
         sunder first-difference runs/latest --plugin client.py
     """
-    source = inputs.read(run)
+    source = inputs.read(run, allowed)
     if source.folder is None or not issubclass(find_world(source.settings.world), Lockstep):
         raise UsageError(f"{run} is no run in lockstep: give the folder of one")
     settings = inputs.settings_in(source, source.settings.world, own)
