@@ -6,7 +6,7 @@ obligation that no checker proves stays open, so a new feature cannot be valid b
 add obligations. Only the user can take one away, with a waiver.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 
 import msgspec
@@ -44,6 +44,8 @@ class Obligation(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def claim(self) -> str:
         """What must be true, in words."""
+        if self.name == PROGRESS:
+            return "the nodes let the simulated time pass"
         kind, _, subject = self.name.partition(":")
         checker = find_checker(checker_of(self.name))
         return checker.kinds[kind].format(subject) if kind in checker.kinds else checker.claim
@@ -64,6 +66,14 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
 
 HARNESS = "harness"
 """The verdict for a failure of sunder has this name in place of a checker's name."""
+
+FAILED = "sunder failed"
+
+PROGRESS = "progress"
+"""The obligation that is open if sunder has stopped a run whose simulated time hardly passed."""
+
+MayExplain = Callable[[str, Anomaly], bool]
+"""Says whether an error of sunder may have caused an anomaly of the checker with this name."""
 
 
 def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True) -> tuple[str, ...]:
@@ -107,24 +117,31 @@ def decide(
     verdicts: Sequence[Verdict],
     waived: Mapping[str, str] = {},
     *,
-    failure: str = "",
+    failure: MayExplain | None = None,
     doubts: Sequence[Doubt] = (),
 ) -> Decision:
-    """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, and otherwise unknown.
+    """Returns the verdict of a run or a night: invalid if an obligation is broken, valid if all are met, else unknown.
 
-    `waived` maps names of obligations to the user's reasons. `failure` is an error of sunder that may have caused
-    anomalies, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
+    `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
+    caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
     `doubts` say where sunder has departed from the user's description.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
     names += [name for v in by_checker.values() if v.judged for name in _added_by(v, names)]
     found = [_outcome(name, by_checker.get(checker_of(name)), waived) for name in dict.fromkeys(names)]
-    if failure:
-        found = [
-            each if _is_own_alarm(each, by_checker) else _reopen_obligation(each, failure) for each in found
-        ]
-    found = [_apply_doubts(each, by_checker, doubts) for each in found]
+
+    def find_cause(checker: str, anomaly: Anomaly) -> str:
+        if failure and not anomaly.trace and failure(checker, anomaly):  # no error explains a stack trace
+            return FAILED
+        return next((d.departure.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")
+
+    causes = {v.checker: [(each, find_cause(v.checker, each)) for each in v.anomalies] for v in verdicts}
+    found = [_apply_causes(each, causes.get(each.checker, ()), failed=bool(failure)) for each in found]
+    verdicts = [
+        with_anomalies(v, [each for each, cause in causes[v.checker] if not cause] or v.anomalies)
+        for v in verdicts
+    ]
     if unhealed := next((o for o in found if o.name.startswith("heal:") and o.status is Status.OPEN), None):
         cause = f"{unhealed.name} is open"
         found = [
@@ -177,25 +194,16 @@ def _breaks(anomaly: Anomaly, obligation: str) -> bool:
     return anomaly.obligation in ("", obligation)
 
 
-def _is_own_alarm(obligation: Obligation, verdicts: Mapping[str, Verdict]) -> bool:
-    """Whether the database has reported a bug with a stack trace. No error of sunder explains that."""
-    anomalies = verdicts[obligation.checker].anomalies if obligation.checker in verdicts else ()
-    return any(each.obligation == obligation.name and each.trace for each in anomalies)
-
-
-def _apply_doubts(
-    obligation: Obligation, verdicts: Mapping[str, Verdict], doubts: Sequence[Doubt]
+def _apply_causes(
+    obligation: Obligation, causes: Sequence[tuple[Anomaly, str]], *, failed: bool
 ) -> Obligation:
-    """Opens a broken obligation again if sunder may have caused all its anomalies."""
-    if obligation.status is not Status.BROKEN:
+    """Opens a broken obligation again if sunder may have caused all its anomalies. `causes` say how, or are empty."""
+    own = [(each, cause) for each, cause in causes if _breaks(each, obligation.name)]
+    if obligation.status is not Status.BROKEN or not (own or failed):
         return obligation
-    checker = find_checker(obligation.checker)
-    causes = [
-        next((doubt.departure.text for doubt in doubts if doubt.explains(checker, each)), "")
-        for each in verdicts[obligation.checker].anomalies
-        if _breaks(each, obligation.name)
-    ]
-    return _reopen_obligation(obligation, causes[0]) if causes and all(causes) else obligation
+    if firm := next((each for each, cause in own if not cause), None):
+        return replace(obligation, text=firm.message)
+    return _reopen_obligation(obligation, own[0][1] if own else FAILED)
 
 
 def _reopen_obligation(obligation: Obligation, cause: str) -> Obligation:
@@ -236,7 +244,7 @@ def _conclusion(checks: Sequence[Verdict], found: Sequence[Obligation]) -> tuple
     if error := next((verdict for verdict in checks if verdict.valid is Valid.HARNESS_ERROR), None):
         return Valid.HARNESS_ERROR, f"{error.checker}: {error.reason}"
     if unproved := [each for each in found if each.status is Status.OPEN]:
-        first = min(unproved, key=lambda each: _cause_first(each.name))
+        first = min(unproved, key=lambda each: (each.name != PROGRESS, _cause_first(each.name)))
         return Valid.UNKNOWN, f"{first.name}: {first.text}"
     passed = dict.fromkeys(each.checker for each in found if each.status is Status.MET)
     if not passed:

@@ -95,6 +95,8 @@ class Proof(msgspec.Struct, frozen=True):
     """What proves the obligation, or why it is still open."""
     scope: Scope | None = None
     """What the proof covers. Only a proof that covers something is met."""
+    is_untested: bool = False
+    """Whether it is open only because the seed gave it no chance. Other seeds of a night can then prove it."""
 
     def __post_init__(self) -> None:
         if self.is_met and not (self.scope and self.scope.count > 0):
@@ -111,6 +113,11 @@ def mark_met(obligation: str, evidence: str, scope: Scope) -> Proof:
 def mark_unmet(obligation: str, reason: str) -> Proof:
     """Says that the history neither proves nor breaks an obligation. `reason` says what is missing."""
     return Proof(obligation, False, readable(reason))
+
+
+def mark_untested(obligation: str, reason: str) -> Proof:
+    """Like `mark_unmet`, if the test has missed something by chance, and the database has done nothing suspicious."""
+    return Proof(obligation, False, readable(reason), is_untested=True)
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,13 +3,14 @@
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
 from sunder.history.blocks import GZIP, Blocks
 from sunder.history.history import Malformed
 from sunder.history.journal import HEADER_BYTES_MAX, decode_events, decode_header, describe_cut, is_event
 from sunder.history.limits import STORED_BYTES_MAX, regular, unreadable
-from sunder.history.op import Header, Op
+from sunder.history.op import NEMESIS, PROBE, Header, Op
 
 
 class _Cursor:
@@ -111,6 +112,20 @@ class JournalStream:
 
     def close(self) -> None:
         self._cursor.close()
+
+
+def has_operations(path: Path) -> bool:
+    """Whether a client has begun an operation in this journal. One that is damaged after its header may have some."""
+    try:
+        stream = JournalStream(path)
+    except (Malformed, OSError):
+        return False
+    with closing(stream), suppress(Malformed):
+        while events := stream.read():
+            if any(each.process not in (NEMESIS, PROBE) for each in events):
+                return True
+        return False
+    return True
 
 
 def find_windowed_header(path: Path) -> Header | None:

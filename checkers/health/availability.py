@@ -28,6 +28,7 @@ from sunder.checkers.verdict import (
     conclude,
     mark_met,
     mark_unmet,
+    mark_untested,
 )
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
@@ -132,7 +133,11 @@ class Availability(Checker):
         late = {node: reason for node, reason in absent.items() if reason != EXITED}
         late |= {node: error for node, error in _silent(final).items() if error and nodes[node]["ok"]}
         untested = _explain_untested(worked=worked is not None, read=bool(final), ended=unread == unavailable)
-        little = untested or _explain_little_load(history, windows, served, by_phase, during, after)
+        little = (
+            mark_unmet("load", untested)
+            if untested
+            else _explain_little_load(history, windows, served, by_phase, during, after)
+        )
         why = _explain_failed_start(history, absent)
         unknown = untested or "".join(
             f"{', '.join(late)} did not serve clients again after the last fault ({reason}){why}"
@@ -159,7 +164,7 @@ class Availability(Checker):
         succeeded = f"{evidence['ok']:,} operations succeeded{in_faults * bool(windows)}"
         scope = Scope.of_answers(history).counting(sum(each["ok"] for each in phases.values()), "operations")
         proofs = [
-            mark_unmet("load", little) if little else mark_met("load", succeeded, scope),
+            little or mark_met("load", succeeded, scope),
             mark_unmet(self.name, unknown) if unknown else _prove_readable(final),
         ]
         if history.header.keeps_books:
@@ -177,21 +182,23 @@ def _prove_readable(final: Mapping[Any, list[Operation]]) -> Proof:
 
 def _explain_little_load(
     history: History, windows: list[tuple[int, int]], served: Mapping[str, list[Operation]], *shares: Shares
-) -> str:
-    """Says why the run has tested too little, or returns "". The `shares` are those of `_too_little`."""
+) -> Proof | None:
+    """Says why the run has tested too little, or returns None. `shares` are by phase, during faults and after the heal."""
     is_in_rounds, (by_phase, during, after) = _is_proved_by_rounds(history, windows), shares
-    return (
-        _ended_early(history)
-        or _struck_too_late(history)
-        or _too_little(
-            by_phase, {} if is_in_rounds else during, after, faults=bool(windows) and not is_in_rounds
-        )
+    by_chance = _struck_too_late(history) or _too_little(
+        by_phase, {} if is_in_rounds else during, faults=bool(windows) and not is_in_rounds
+    )
+    suspicious = (
+        next((f"{_of(seen, f)} succeeded after the heal" for f, seen in after.items() if not seen["ok"]), "")
         or (_never_works(history) if is_in_rounds else "")
         or _stopped_working(history)
         or _unread(history, served)
         or _unchosen(history)
         or _read_too_late(history)
     )
+    if (early := _ended_early(history)) or suspicious:
+        return mark_unmet("load", early or by_chance or suspicious)
+    return mark_untested("load", by_chance) if by_chance else None
 
 
 def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
@@ -388,12 +395,12 @@ def _shares(counts: dict[str, Counter[str]]) -> Shares:
 _LITTLE = "so too little was tested: give the database more time between faults, for example with --nemesis-interval"
 
 
-def _too_little(phases: Shares, under_faults: Shares, after_heal: Shares, *, faults: bool) -> str:
+def _too_little(phases: Shares, under_faults: Shares, *, faults: bool) -> str:
     """Says why the run tested too little, or returns an empty string.
 
-    `under_faults` and `after_heal` have an entry for each kind of operation. `under_faults` describes the operations
+    `under_faults` has an entry for each kind of operation. It describes the operations
     that began during a fault, except those that succeeded only after the fault had ended. Its field `idle_share` is the
-    result of `_idle_share`. `after_heal` describes the operations that began after the heal.
+    result of `_idle_share`.
     """
     if (during := phases.get("safety")) and during["ok_share"] < OK_SHARE_MIN:
         return f"{_of(during)} succeeded while there were faults, {_LITTLE}"
@@ -407,9 +414,7 @@ def _too_little(phases: Shares, under_faults: Shares, after_heal: Shares, *, fau
         if often and seen["idle_share"] > IDLE_SHARE_MAX:
             idle = f"{seen['idle_share']:.0%} of the time with active faults"
             return f"hardly any {f} operation succeeded during {idle}, {_LITTLE}"
-    return next(
-        (f"{_of(seen, f)} succeeded after the heal" for f, seen in after_heal.items() if not seen["ok"]), ""
-    )
+    return ""
 
 
 def _idle_share(history: History, windows: list[tuple[int, int]], served: list[Operation]) -> float:

@@ -330,4 +330,9 @@ def _read_exits(history: History) -> tuple[list[Seen], Processes]:
     records = [(look, _convert_observation(look, Processes)) for look in select_records(history, "processes")]
     if not records:
         raise Undecidable("the nodes' processes were not observed")
-    return [Seen(each, look) for look, seen in records for each in seen.exits], records[-1][1]
+    # The first record of an exit is its witness, so that a later error of sunder does not excuse it.
+    looks = reversed(history.select_observations("processes"))
+    first = {(e.node, e.at_ns): look for look in looks for e in _convert_observation(look, Processes).exits}
+    return [Seen(each, first[each.node, each.at_ns]) for _, seen in records for each in seen.exits], records[
+        -1
+    ][1]

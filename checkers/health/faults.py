@@ -24,6 +24,7 @@ from sunder.checkers.verdict import (
     get_guarantee_options,
     mark_met,
     mark_unmet,
+    mark_untested,
 )
 from sunder.history.cluster_state import SLOW_NS, ClusterState, read_state
 from sunder.history.history import History, Operation
@@ -173,12 +174,12 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
     if flaw := next(_flaws(history, family), ""):
         return mark_unmet(name, flaw)
     if not seen["verified"]:
-        return mark_unmet(name, f"not tested: {family} ({_summary(seen)})")
+        return mark_untested(name, f"not tested: {family} ({_summary(seen)})")
     if missed and history.header.config.get("faults"):
         # The user asked for each of these faults. So report it if even one of them had no effect.
         first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
         more = and_more(len(missed) - 1)
-        return mark_unmet(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
+        return mark_untested(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
     stopped = f", and stopped {seen['fired']:,} packets of the database" if family == "partition" else ""
     points = [*dict.fromkeys(seen.get("points", ()))]
     where = f", at `{points[0]}`{and_more(len(points) - 1)}" if points else ""

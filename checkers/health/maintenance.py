@@ -9,7 +9,7 @@ from collections import defaultdict
 import msgspec
 
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet
+from sunder.checkers.verdict import Proof, Undecidable, how_often, mark_met, mark_unmet, mark_untested
 from sunder.history.history import History, Operation
 from sunder.history.op import MAINTENANCE, NEMESIS
 
@@ -78,18 +78,19 @@ def prove_maintenance(history: History) -> Proof:
     ]
     if refused and (history.header.config.get("faults") or not attempts):
         first = refused[0]
-        return mark_unmet(
+        return mark_untested(
             OBLIGATION, f"the operation at {first.time / 1e9:.1f} s did not begin: {first.error}"
         )
     if not attempts:
-        return mark_unmet(OBLIGATION, "no maintenance operation was begun: make the run longer")
+        return mark_untested(OBLIGATION, "no maintenance operation was begun: make the run longer")
     for name, own in failed.items():
         errors = [each.error for each in own if each.error]
         mistake = next((error for error in errors if error.startswith(MISTAKES)), "")
         unexplained = sum(each.was_calm and bool(each.error) for each in own)
         if mistake or unexplained >= ATTEMPTS_MAX or len(failed) == len(attempts):
             why = mistake or [*errors[-1:], "it had nothing to do"][0]
-            return mark_unmet(OBLIGATION, f"{name} was tried {how_often(len(own))}, and never worked: {why}")
+            mark = mark_unmet if mistake or unexplained else mark_untested
+            return mark(OBLIGATION, f"{name} was tried {how_often(len(own))}, and never worked: {why}")
     counts = (
         f"{name} {sum(each.has_worked for each in own)} of {len(own)}" for name, own in attempts.items()
     )

@@ -35,6 +35,7 @@ from sunder.checkers.verdict import (
     how_often,
     mark_met,
     mark_unmet,
+    mark_untested,
 )
 from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import NEMESIS, PROBE, Op
@@ -137,7 +138,7 @@ def _proof(history: History, done: list[Restored], failed: list[Operation], mark
         )
     if not done:
         what = "the backup was never restored" if backups else "no backup was taken"
-        return mark_unmet(name, f"{what}: make the run longer, or the interval between faults shorter")
+        return mark_untested(name, f"{what}: make the run longer, or the interval between faults shorter")
     for marked in markers:
         if marked.was_changed and (stale := marked.nodes("changed")):
             return mark_unmet(

@@ -50,6 +50,19 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
     return found
 
 
+def list_proved(result: Result) -> tuple[str, ...]:
+    """Returns the obligations that a job proves for the other jobs of its configuration."""
+    met = (each.name for each in result.obligations if each.status == "met")
+    return tuple(met) if result.verdict == "valid" else ()
+
+
+def list_gaps(result: Result) -> tuple[str, ...]:
+    """Returns the open obligations of an unknown job if its seed has merely not tested them. Otherwise, returns none."""
+    untested = {(p.obligation, p.text) for verdict in result.checks for p in verdict.proofs if p.is_untested}
+    left = {each.name: each.text for each in result.obligations if each.status == "open"}
+    return tuple(left) if result.verdict == "unknown" and left.items() <= untested else ()
+
+
 def _write(value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)
 

@@ -15,7 +15,7 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.jobs import FinishedJob, Job, fail_job
-from sunder.harness.campaign.reach import list_situations
+from sunder.harness.campaign.reach import list_gaps, list_proved, list_situations
 from sunder.harness.campaign.small_runs import Shrinker
 from sunder.harness.common.child import serve_parent
 from sunder.harness.common.errors import UsageError
@@ -25,6 +25,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import samples
+from sunder.harness.core.execution import LateMistake
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
@@ -85,6 +86,8 @@ def work(
                 recording.settings = settings
                 # Delete the metrics in the run folder, because they belong to the first run, which was valid.
                 (recording.folder / samples.FILE).unlink(missing_ok=True)
+    except LateMistake as mistake:
+        result = msgspec.structs.replace(mistake.result, message=f"The harness failed: UsageError: {mistake}")
     except Exception as problem:
         if recording is not None:
             recording.discard()
@@ -93,6 +96,7 @@ def work(
             f"The harness failed: {type(problem).__name__}: {problem}",
             seconds=time.monotonic() - began,
             error=traceback.format_exc(),
+            path=str(recording.folder) if recording and recording.folder.exists() else None,
         )
     error = result.error
     repeats = request.twice or (request.twice is False and result.verdict in KEPT)
@@ -137,6 +141,8 @@ def work(
         ),
         tally={} if result.verdict is Valid.HARNESS_ERROR else make_tally(result.checks),
         situations=list_situations(request.settings, settings, result),
+        proved=list_proved(result),
+        gaps=list_gaps(result),
     )
 
 

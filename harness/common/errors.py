@@ -21,6 +21,21 @@ class NodeProblem(MachineProblem):
     """A problem with the machines that the nodes run on. The message says what to do."""
 
 
+class NoProgress(Exception):
+    """Simulated nodes are so busy that their time hardly passes. The run ends, and proves nothing."""
+
+
+def describe_error(problem: Exception) -> str:
+    """Returns the traceback of an error that has ended a run, or one line if its message says what to do."""
+    import traceback
+
+    if isinstance(problem, UsageError):
+        return f"UsageError: {' '.join(str(problem).splitlines())}"
+    if isinstance(problem, MachineProblem | NoProgress):
+        return f"{type(problem).__name__}: {problem}"
+    return "".join(traceback.format_exception(problem))
+
+
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Returns the known name that is most similar to a misspelt word. Returns None if no name is similar enough.
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import scratch
+from sunder.harness.common.errors import UsageError, describe_error
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.following import is_followed
 from sunder.harness.core.progress import Progress
@@ -20,7 +21,8 @@ from sunder.harness.core.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge
-from sunder.history.journal import read_journal
+from sunder.history.journal import read_journal, read_text
+from sunder.history.stream import has_operations
 
 if TYPE_CHECKING:
     from sunder.harness.judging.follower import Follower
@@ -34,10 +36,19 @@ class Stopped(KeyboardInterrupt):
         self.judged = judged
 
 
+class LateMistake(UsageError):
+    """A mistake of the user has ended a run that had operations, but no anomaly. `result` is the verdict on them."""
+
+    result: Result
+
+
 def run(
     test: Test, *, folder: Path | None = None, progress: Callable[[Progress], None] | None = None
 ) -> Result:
-    """Runs a test and judges its history. If a folder is given, the history is written there during the run."""
+    """Runs a test and judges its history. If a folder is given, the history is written there during the run.
+
+    If an error ends the run, the history so far is judged. A UsageError is raised only if that is not invalid.
+    """
     if folder is None and is_followed(test):  # the judge reads the history from a file
         with scratch.folder("run") as temporary:
             return run(test, folder=temporary, progress=progress)
@@ -51,12 +62,27 @@ def run(
                 followed.append(follower.conclude(_find_failure(recorded)))
             return recorded
 
-    recorded = test.world.record(test, folder, progress, record_here)
+    try:
+        recorded = test.world.record(test, folder, progress, record_here)
+    except Exception as problem:
+        if folder is None or not has_operations(folder / run_files.HISTORY):
+            raise
+        recorded = Recorded(
+            journal=b"" if is_followed(test) else read_text(folder / run_files.HISTORY),
+            errors=(describe_error(problem),),
+            is_partial=True,
+            mistake=str(problem) if isinstance(problem, UsageError) else "",
+        )
     decision, history = followed[0] if followed else _judge(test, recorded, folder)
     if folder is not None and decision.verdict is not Valid.INVALID:
         test.world.discard_evidence(folder)
     seconds = perf_counter() - began
-    return build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
+    result = build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
+    if recorded.mistake and result.verdict is not Valid.INVALID:
+        mistake = LateMistake(recorded.mistake)
+        mistake.result = result
+        raise mistake
+    return result
 
 
 @contextmanager

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import traceback
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from sunder.harness.common.draws import Draws
-from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError, describe_error
 from sunder.harness.core import guarantees, samples
 from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.database import Database
@@ -73,6 +72,8 @@ class Session:
     """The numbers for the names of auditors."""
     errors: list[str] = field(default_factory=list[str])
     """The errors of the harness, such as an exception in a workload. The database did not cause them."""
+    fatal: list[Exception] = field(default_factory=list[Exception])
+    """The error that has ended the run early, and those that followed it."""
     processes: list[Processes] = field(default_factory=list[Processes])
     """What had happened to the nodes' processes when the run ended. Empty until then."""
 
@@ -151,6 +152,9 @@ class Session:
             yield
             await self.nemesis.looks.idle()
             self.processes.append(await self.world.processes(recovered=self.recorder.phase == "final"))
+        except Exception as problem:
+            self._fail(problem)  # before the nodes stop
+            raise
         finally:
             for task in sampling:
                 task.cancel()
@@ -159,22 +163,20 @@ class Session:
 
     def record(self, rounds: Callable[[Session], Coroutine[Any, Any, None]]) -> Recorded:
         """Runs the rounds, and returns everything that was recorded. If an error ends them, the history so far is kept."""
-        world, errors, is_partial = self.world, self.errors, False
+        world, errors = self.world, self.errors
         try:
             world.run(rounds(self))
-        except UsageError:  # a mistake of the user, such as in a client, so there is no run to judge
-            raise
         except Exception as problem:
-            is_partial = True
-            of_machine = isinstance(problem, NodeProblem)
-            errors.insert(0, f"{type(problem).__name__}: {problem}" if of_machine else traceback.format_exc())
+            self._fail(problem)
+            if isinstance(problem, UsageError) and not self.recorder.phase:  # the load has not begun
+                raise
         else:
             errors += world.summary().errors
         finally:
             try:
                 self._record_alarms()
             finally:
-                self._close(is_partial)
+                self._close()
         summary = world.summary()
         known = {
             "software": dict(self.cluster.software),
@@ -188,7 +190,8 @@ class Session:
             trace=summary.trace,
             situations=dict(summary.situations),
             errors=tuple(errors),
-            is_partial=is_partial,
+            is_partial=bool(self.fatal),
+            mistake=next((str(each) for each in self.fatal if isinstance(each, UsageError)), ""),
             logs=world.logs(),
             environment={name: value for name, value in known.items() if value},
         )
@@ -200,11 +203,23 @@ class Session:
             with suppress(OSError):  # the error that has ended the run matters more
                 self.alarms.finish(None)
 
-    def _close(self, is_partial: bool) -> None:
-        if self.errors:
-            with suppress(OSError):  # the error may be that the history cannot be written
-                last_line = self.errors[0].strip().rpartition("\n")[2]
-                self.recorder.event(Op(NEMESIS, "info", FAILURE, value=is_partial, error=last_line))
+    def _fail(self, problem: Exception) -> None:
+        """Records an error that ends the run. It puts later events in doubt, and all of them if it ends the set-up."""
+        if problem not in self.fatal:
+            self.errors.insert(len(self.fatal), text := describe_error(problem))
+            self.fatal.append(problem)
+            self._record_error(text, timely=bool(self.recorder.phase))
+
+    def _record_error(self, text: str, **meta: Any) -> None:
+        with suppress(Exception):  # the error may be that nothing can be recorded
+            last_line = text.strip().rpartition("\n")[2]
+            self.recorder.event(
+                Op(NEMESIS, "info", FAILURE, value=bool(self.fatal), error=last_line, meta=meta)
+            )
+
+    def _close(self) -> None:
+        if self.errors and not self.fatal:
+            self._record_error(self.errors[0])
         self.journal.close()
         if self.metrics is not None:
             self.metrics.close()

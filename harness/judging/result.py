@@ -38,6 +38,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """Whether an error ended the run early. In this case, events that are missing in the history do not prove an error
     of the system.
     """
+    mistake: str = ""
+    """The message of the UsageError that ended the run, if one did."""
     logs: dict[str, str] = {}
     environment: dict[str, Any] = {}
     trace: str | None = None

@@ -13,14 +13,25 @@ import msgspec
 
 from sunder.checkers import registry, running
 from sunder.checkers.health.departures import list_doubts
-from sunder.checkers.obligations import HARNESS, Decision, checker_of, decide, obligations
+from sunder.checkers.obligations import (
+    HARNESS,
+    PROGRESS,
+    Decision,
+    MayExplain,
+    checker_of,
+    decide,
+    obligations,
+)
 from sunder.checkers.registry import CHECKERS, find_checker
-from sunder.checkers.verdict import Checker, Valid, Verdict
-from sunder.harness.common.errors import refuse_unknown
+from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict
+from sunder.harness.common.errors import NoProgress, refuse_unknown
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
 
 NOT_CHOSEN = "--checkers leaves it out"
+
+_OF_MACHINE = re.compile(r"[\w.]*(?:Problem|NotReady|NoImage|NoEngine|Unreachable|RemoteBroken): (.+)")
+"""Exceptions with these names mean problems with the machine or the settings, not with sunder."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -29,6 +40,8 @@ class Failure(msgspec.Struct, frozen=True):
     text: str
     spoils: bool = True
     """Whether the error may have caused anomalies, for example because it ended the run early."""
+    since: int = 0
+    """The index of the first event that it may have affected."""
 
 
 class Judged(NamedTuple):
@@ -72,12 +85,34 @@ def prepare_header(
 def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | None = None) -> Decision:
     """Returns the decision that follows from the verdicts of the checkers, and from the errors of sunder."""
     header = history.header
-    failures = [*filter(None, [failure]), *_failures_in(history)]
-    errors = [harness_error(each.text) for each in failures[:1]]
-    cause = "sunder failed" if any(each.spoils for each in failures) else ""
+    failures = [*list_failures(history)]
+    errors = [harness_error(each.text) for each in [*filter(None, [failure]), *failures][:1]]
+    if failure is not None:  # if the history lacks it, it came after the last event
+        failures.append(msgspec.structs.replace(failure, since=len(history) * ("safety" in history.phases)))
+    first = min((each for each in failures if each.spoils), key=lambda each: each.since, default=None)
+    doubt = first and _doubt_later_events(history, first)
     return decide(
-        header.obligations, [*errors, *verdicts], header.waived, failure=cause, doubts=[*list_doubts(history)]
+        header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=[*list_doubts(history)]
     )
+
+
+def _doubt_later_events(history: History, failure: Failure) -> MayExplain:
+    """An error may explain an anomaly unless its witness was complete before the error.
+
+    The witness of an outage cannot show the answers that are missing. So an error may also explain it if clients went on
+    afterwards, or if a machine broke, which sunder notices late.
+    """
+
+    def may_explain(checker: str, anomaly: Anomaly) -> bool:
+        if not anomaly.proof or max(anomaly.proof) >= failure.since:
+            return True
+        if find_checker(checker).needs_recovery and (
+            _OF_MACHINE.match(failure.text) or any(op.index >= failure.since for op in history.client[-1:])
+        ):
+            return True
+        return any(op.type != "info" and op.end >= failure.since for op in history.at(anomaly.proof))
+
+    return may_explain
 
 
 def with_header(history: History, header: Header) -> History:
@@ -187,16 +222,17 @@ def select_needed_checkers(history: History) -> list[str]:
     return [name for name in dict.fromkeys([*measuring, *proving]) if name in CHECKERS]
 
 
-def _failures_in(history: History) -> Iterator[Failure]:
+def list_failures(history: History) -> Iterator[Failure]:
     """Yields the errors of sunder that the history records."""
     for event in history.harness_events:
         if event.process == NEMESIS and event.f == FAILURE:
-            yield Failure(event.error or "no reason was recorded", event.value is not False)
+            since = event.index if event.meta.get("timely") else 0
+            yield Failure(event.error or "no reason was recorded", event.value is not False, since)
     # In a large history, look for errors only in the operations that inject faults, to save time.
     few = history.large or not history.mentions("harness_error")
     for op in history.harness_operations if few else history.operations:
         if op.complete and op.complete.meta.get("harness_error"):
-            yield Failure(op.complete.error or f"{op.f} could not be injected")
+            yield Failure(op.complete.error or f"{op.f} could not be injected", since=op.index)
 
 
 def harness_error(text: str) -> Verdict:
@@ -206,8 +242,9 @@ def harness_error(text: str) -> Verdict:
     ('n1 does not answer.', 'the harness failed: KeyError: 1')
     """
     last = text.strip().rpartition("\n")[2]
-    # Exceptions with these names mean problems with the machine or the settings, not with sunder.
-    problem = re.match(r"[\w.]*(?:Problem|NotReady|NoImage|NoEngine|Unreachable|RemoteBroken): (.+)", last)
+    if last.startswith(f"{NoProgress.__name__}: "):
+        return Verdict(checker=PROGRESS, valid=Valid.UNKNOWN, reason=last.partition(": ")[2])
+    problem = _OF_MACHINE.match(last) or re.match("UsageError: (.+)", last)
     return Verdict(
         checker=HARNESS,
         valid=Valid.HARNESS_ERROR,

@@ -29,7 +29,7 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from sunder.checkers.obligations import Decision, checker_of, decide
+from sunder.checkers.obligations import checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.running import check_all, run_checker
 from sunder.checkers.scope import Scope
@@ -194,8 +194,11 @@ class WindowJudge:
             known[verdict.checker] = replace(verdict, not_judged=not_judged)
         others = [name for name in needed if CHECKERS[name].subject == "run"]
         known |= {verdict.checker: verdict for verdict in check_all(outline, others)}
-        decision = verdicts.conclude(outline, [known[name] for name in needed if name in known], failure)
-        return Judged(decision, self._illustrate(decision))
+        found = [known[name] for name in needed if name in known]
+        if failure or any(verdicts.list_failures(outline)):  # it matters when the witnesses were complete
+            outline = self._illustrate(found)
+        decision = verdicts.conclude(outline, found, failure)
+        return Judged(decision, self._illustrate(decision.checks))
 
     # Reading
 
@@ -412,9 +415,9 @@ class WindowJudge:
                 return again
         return verdict
 
-    def _illustrate(self, decision: Decision) -> Excerpt:
+    def _illustrate(self, checks: Sequence[Verdict]) -> Excerpt:
         """Returns the outline with the witnesses of all anomalies, and with every operation around the first ones."""
-        anomalies = [each for verdict in decision.checks for each in verdict.anomalies]
+        anomalies = [each for verdict in checks for each in verdict.anomalies]
         ranges = sorted(
             (max(0, index - AROUND_EVENTS), min(index + AROUND_EVENTS, len(self._stream) - 1))
             for each in anomalies[:EXPLAINED_MAX]

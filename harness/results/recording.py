@@ -33,6 +33,7 @@ from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
 from sunder.history.blocks import compress
 from sunder.history.history import History
+from sunder.history.stream import has_operations
 from sunder.nemeses import schedule as schedules
 
 
@@ -145,8 +146,9 @@ class Recording:
             screen.lines(problem, sys.stderr)
 
     def discard(self) -> None:
-        """Removes the run folder."""
-        discard_folder(self.folder)
+        """Removes the run folder, unless its history has operations."""
+        if not has_operations(self.folder / run_files.HISTORY):
+            discard_folder(self.folder)
 
     def _description(self) -> dict[str, bytes | str]:
         return {

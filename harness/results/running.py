@@ -41,7 +41,7 @@ def run_in_folder(
 ) -> Result:
     """Runs a test, and writes its files and its report. Raises Interrupted after Ctrl-C.
 
-    If an exception leaves no history, or is a mistake of the user, removes the folder and raises the exception. Other
+    Raises a mistake of the user, and an exception that leaves no history. The folder then stays if it has operations. Other
     exceptions become harness errors. `confirm` may examine the saved result further, and returns the final one.
     """
     try:
@@ -50,6 +50,9 @@ def run_in_folder(
     except KeyboardInterrupt as stop:
         judged = stop.judged if isinstance(stop, execution.Stopped) else None
         raise Interrupted(_save_interrupted(recording, judged)) from None
+    except execution.LateMistake as mistake:
+        screen.note(f"the history so far is in {recording.save_all(mistake.result).folder}")
+        raise
     except Exception as problem:
         if (recording.folder / run_files.HISTORY).is_file() and not isinstance(problem, UsageError):
             return _save_failure(recording, problem)

@@ -73,7 +73,7 @@ def test_an_error_of_sunder_excuses_an_exit_but_no_stack_trace() -> None:
     panic = msgspec.structs.replace(crash("n1"), trace=("panic: a gap", "main.recover()"))
     for found, verdict in ((crash("n1"), Valid.UNKNOWN), (panic, Valid.INVALID)):
         assert (
-            decide(["node:n1"], [conclude(EMPTY, "crashes", [found])], failure="sunder failed").verdict
+            decide(["node:n1"], [conclude(EMPTY, "crashes", [found])], failure=lambda *_: True).verdict
             is verdict
         )
 

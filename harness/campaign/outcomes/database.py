@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.checkers.verdict import PRECEDENCE, Valid, and_more
 from sunder.harness.campaign.jobs import NOT_IDENTITY, FinishedJob, Job, anonymous
 from sunder.harness.campaign.outcomes import causes, schema
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -325,7 +325,7 @@ class Outcomes:
         job, result = done.job, done.result
         with self._transaction():
             number = self._configuration(job)
-            for table in ("result", "finding"):
+            for table in ("result", "finding", "gap"):
                 self.connection.execute(
                     f"DELETE FROM {table} WHERE night = ? AND seed = ? AND configuration IN"
                     " (SELECT id FROM configuration WHERE digest = ?)",
@@ -355,6 +355,14 @@ class Outcomes:
                 "INSERT INTO outage VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
                 " SET seconds = excluded.seconds, seed = excluded.seed WHERE excluded.seconds > seconds",
                 [(night.id, number, *outage, job.settings.seed) for outage in done.outages.items()],
+            )
+            self.connection.executemany(
+                "INSERT INTO proof VALUES (?, ?, ?, 1) ON CONFLICT DO UPDATE SET jobs = jobs + 1",
+                [(night.id, number, name) for name in done.proved],
+            )
+            self.connection.executemany(
+                "INSERT INTO gap VALUES (?, ?, ?, ?)",
+                [(night.id, number, job.settings.seed, name) for name in done.gaps],
             )
             if done.convergence is not None:
                 self.connection.execute(
@@ -472,14 +480,25 @@ class Outcomes:
         where = "night = ? AND verdict = 'unknown' AND mutant IS NULL"
         return set(self._ask(f"SELECT configuration, seed FROM job WHERE {where}", night.id))
 
-    def explain_unknown_jobs(self, night: Night) -> dict[str, str]:
-        """Maps the label of each configuration with unknown jobs to the message of the one with the lowest seed."""
+    def explain_open_jobs(self, night: Night) -> dict[str, str]:
+        """Maps the labels of configurations to the seed and the message of an unknown job that no others make up for.
+
+        Others make up for a job if it has only gaps, and each of them is proved by as many jobs as have missed it.
+        """
         # With min(), SQLite takes the other columns from the row with the minimum.
         rows = self._ask(
-            "SELECT label, message, min(seed) FROM job WHERE night = ? AND verdict = 'unknown' GROUP BY 1",
-            night.id,
+            "WITH missed AS (SELECT *, count(*) OVER (PARTITION BY configuration, obligation) AS times"
+            "   FROM gap WHERE night = ?),"
+            " closed AS (SELECT configuration, seed FROM missed LEFT JOIN proof USING (night, configuration, obligation)"
+            "   GROUP BY 1, 2 HAVING min(coalesce(jobs, 0) >= times))"
+            " SELECT label, message, min(seed), count(*) FROM job WHERE night = ? AND verdict = 'unknown'"
+            " AND mutant IS NULL AND (configuration, seed) NOT IN closed GROUP BY 1",
+            *(night.id, night.id),
         )
-        return {label: message for label, message, _ in rows}
+        return {
+            label: f"seed {seed}{and_more(jobs - 1)}: {message.removeprefix('unknown: ')}"
+            for label, message, seed, jobs in rows
+        }
 
     def find_simulated_jobs(self, night: Night) -> set[tuple[int, int]]:
         """Returns the configurations and seeds of the jobs that the simulator judged. Leaves out planted bugs."""

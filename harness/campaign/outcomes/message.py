@@ -16,9 +16,10 @@ NAMED_MAX = 3
 """The maximum number of bugs that one sentence names."""
 
 LISTED_MAX = 20
-"""The Markdown lists at most this many configurations that proved nothing, and as many that did not run."""
+"""The Markdown lists at most this many configurations that stayed unknown, and as many that did not run."""
 
 TITLE_MAX = 60
+REASON_MAX = 200
 TEXT_MAX = 1_900
 """The maximum length of the message. Some chat services reject more than 2,000 characters."""
 
@@ -71,7 +72,9 @@ def rest(s: Summary) -> str:
     if s.waived:
         parts.append(f"waived: {', '.join(s.waived)}")
     if s.undecided:
-        parts.append(f"{count(len(s.undecided), 'configuration')} proved nothing: see the unknown jobs")
+        label, reason = next(iter(s.undecided.items()))
+        example = f"{label}, {cut(reason, REASON_MAX).rstrip('.')}"
+        parts.append(f"{count(len(s.undecided), 'configuration')} stayed unknown ({example})")
     if s.unreached:
         parts.append(
             f"never reached: {join_items([name.replace(':', '', 1) for name in s.unreached], NAMED_MAX)}"
@@ -118,9 +121,8 @@ def markdown(s: Summary) -> str:
         lines += [f"* **{literal(title(entry.bug))}** {about}", f"  {code(entry.command)}"]
         if entry.may_be_several:
             lines.append(f"  It appears in {len(entry.shown)} configurations, so it may be several bugs.")
-    for label in s.undecided[:LISTED_MAX]:
-        reason = cut(s.unknown_reasons.get(label, ""), TEXT_MAX)
-        lines.append(f"* **Proved nothing** {literal(f'({label}): {reason}')}")
+    for label, reason in [*s.undecided.items()][:LISTED_MAX]:
+        lines.append(f"* **Unknown** {literal(f'({label}): {cut(reason, TEXT_MAX)}')}")
     lines += [f"* **Did not run** {literal(f'({label})')}" for label in s.not_run[:LISTED_MAX]]
     if s.never:
         lines += [

@@ -11,7 +11,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.history.limits import describe_other_version
 
-VERSION = 8
+VERSION = 9
 
 TALLY = """
 -- What all jobs of a system did to its data, such as the number of lost writes.
@@ -23,7 +23,29 @@ CREATE TABLE tally (
     PRIMARY KEY (night, system, name)
 ) WITHOUT ROWID;
 """
-"""The table that version 7 lacks."""
+
+OBLIGATIONS = """
+-- How many valid jobs have met each obligation.
+CREATE TABLE proof (
+    night INTEGER NOT NULL REFERENCES night(id),
+    configuration INTEGER NOT NULL REFERENCES configuration(id),
+    obligation TEXT NOT NULL,
+    jobs INTEGER NOT NULL,
+    PRIMARY KEY (night, configuration, obligation)
+) WITHOUT ROWID;
+
+-- The open obligations of an unknown job, if other seeds can prove all of them.
+CREATE TABLE gap (
+    night INTEGER NOT NULL REFERENCES night(id),
+    configuration INTEGER NOT NULL REFERENCES configuration(id),
+    seed INTEGER NOT NULL,
+    obligation TEXT NOT NULL,
+    PRIMARY KEY (night, configuration, seed, obligation)
+) WITHOUT ROWID;
+"""
+
+MISSING = {7: TALLY + OBLIGATIONS, 8: OBLIGATIONS}
+"""The tables that earlier versions lack."""
 
 SCHEMA = f"""
 BEGIN IMMEDIATE;
@@ -116,6 +138,7 @@ CREATE TABLE situation (
     PRIMARY KEY (night, name)
 );
 {TALLY}
+{OBLIGATIONS}
 PRAGMA user_version = {VERSION};
 COMMIT;
 """
@@ -125,7 +148,7 @@ JOB = "CREATE TEMP VIEW job AS SELECT * FROM result r JOIN configuration c ON c.
 
 
 def prepare(connection: sqlite3.Connection, path: object) -> None:
-    """Creates the tables of a new database, and adds those that the previous version lacks.
+    """Creates the tables of a new database, and adds those that an earlier version lacks.
 
     Raises UsageError if another release of sunder created the database, or if it has views or triggers, because a
     malicious view could make a query run forever.
@@ -133,14 +156,16 @@ def prepare(connection: sqlite3.Connection, path: object) -> None:
     if connection.execute("PRAGMA user_version").fetchone() == (0,):
         connection.executescript(SCHEMA)
     (version,) = connection.execute("PRAGMA user_version").fetchone()
-    if version not in (VERSION - 1, VERSION):
+    if version not in (*MISSING, VERSION):
         raise UsageError(f"{path}: {describe_other_version(version, VERSION)}, or move the file away")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE type IN ('view', 'trigger')").fetchone():
         raise UsageError(
             f"{path} is not a campaign's database, because it has views or triggers: move it away"
         )
     if version != VERSION:
-        connection.executescript(f"BEGIN IMMEDIATE; {TALLY} PRAGMA user_version = {VERSION}; COMMIT;")
+        connection.executescript(
+            f"BEGIN IMMEDIATE; {MISSING[version]} PRAGMA user_version = {VERSION}; COMMIT;"
+        )
     connection.execute(JOB)
 
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import date
 from pathlib import Path
 from types import MappingProxyType
 
 import msgspec
 
-from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.checkers.obligations import HARNESS, decide
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import PRECEDENCE, Proof, Valid, Verdict, mark_met, mark_unmet
 from sunder.harness.campaign import reach
 from sunder.harness.campaign.jobs import Job
 from sunder.harness.campaign.notes import Note
@@ -35,6 +37,9 @@ from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import loading, next_commands
 
 Counts = dict[Valid, int]
+
+NIGHT = "night"
+"""The kind of the obligations that say what a night must test."""
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,8 +102,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     convergence: tuple[LongestConvergence, ...]
     tallies: Mapping[str, Mapping[str, int]] = MappingProxyType({})
     """For each system, what its jobs did to the data."""
-    unknown_reasons: Mapping[str, str] = MappingProxyType({})
-    """For each configuration with unknown jobs, why one of them is unknown."""
+    undecided: Mapping[str, str] = MappingProxyType({})
+    """The configurations with an unknown job that the other jobs do not make up for, each with its seed and reason."""
     situations: Mapping[str, bool] = MappingProxyType({})
     """The situations that should occur at least once in a night, and whether each did (harness/campaign/reach.py)."""
     settings: Mapping[str, Settings] = MappingProxyType({})
@@ -164,13 +169,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def exit_code(self) -> int:
-        """The exit code for the night. It is 0 if there is no `red` bug and every configuration was tested."""
-        codes = [exits.OF[entry.verdict] for entry in self.red]
-        codes += [exits.HARNESS_ERROR for _ in self.untested]
-        # If the disk was full, failures were not grouped into bugs. In this case, use the verdicts of the jobs.
-        if not self.entries:
-            codes += [exits.OF[verdict] for verdict in self.clean if verdict is not Valid.UNKNOWN]
-        return exits.worst([*codes, exits.UNKNOWN if self.unproven or self.is_masked else exits.VALID])
+        return exits.OF[self.verdict]
 
     @property
     def is_masked(self) -> bool:
@@ -178,28 +177,33 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return Valid.VALID not in self.clean and any(e.bug.inherited and e.jobs for e in self.entries)
 
     @property
-    def undecided(self) -> list[str]:
-        """The configurations of which more jobs have the verdict `unknown` than `valid`."""
-        tested: defaultdict[str, Counts] = defaultdict(Counts)
-        for count in self.counts:
-            if count.mutant is None:
-                tested[count.label][count.verdict] = tested[count.label].get(count.verdict, 0) + count.jobs
-        return [
-            label
-            for label, counts in tested.items()
-            if counts.get(Valid.UNKNOWN, 0) > counts.get(Valid.VALID, 0)
-        ]
-
-    @property
-    def unproven(self) -> list[str]:
-        """The configurations and planted bugs that the night did not test enough."""
-        missed = (bug for bug, counts in self.planted.items() if self.left and Valid.INVALID not in counts)
-        return [*self.undecided, *self.not_run, *missed, *self.unreached]
-
-    @property
     def verdict(self) -> Valid:
-        """The verdict of the whole night. It matches `exit_code`."""
-        return next(verdict for verdict, code in exits.OF.items() if code == self.exit_code)
+        """The verdict of the whole night. The function that decides a run decides it too."""
+        proofs = [*self._prove_tests()]
+        checks = [Verdict(checker=NIGHT, valid=Valid.VALID, proofs=tuple(proofs))]
+        checks += [Verdict(checker=f"bug {n}", valid=entry.verdict) for n, entry in enumerate(self.red)]
+        checks += [Verdict(checker=HARNESS, valid=Valid.HARNESS_ERROR) for _ in self.untested]
+        if not self.entries:  # if the disk was full, failures were not grouped into bugs
+            failed = self.clean.keys() & {Valid.INVALID, Valid.HARNESS_ERROR}
+            checks += [Verdict(checker=f"{verdict} jobs", valid=verdict) for verdict in failed]
+        return decide((), checks).verdict
+
+    def _prove_tests(self) -> Iterator[Proof]:
+        """A night must test each configuration, reach each fault, and find each planted bug."""
+        judged = Counter(dict.fromkeys(self.not_run, 0))
+        for each in self.counts:
+            if each.mutant is None:
+                judged[each.label] += each.jobs * (each.verdict in (Valid.VALID, Valid.INVALID))
+        for label, jobs in judged.items():
+            name, reason = f"{NIGHT}:{label}", self.undecided.get(label)
+            yield mark_unmet(name, reason) if reason else mark_met(name, "it was tested", Scope(jobs, "jobs"))
+        for bug, counts in self.planted.items():
+            if self.left or Valid.INVALID in counts:  # otherwise, it is among the bugs of the night
+                yield mark_met(f"{NIGHT}:{bug}", "it was found", Scope(counts.get(Valid.INVALID, 0), "jobs"))
+        for situation in self.unreached:
+            yield mark_unmet(f"{NIGHT}:{situation}", "no job reached it")
+        if self.is_masked:
+            yield mark_unmet(f"{NIGHT}:branch", "bugs of the main branch may hide new ones")
 
 
 def total(counts: Iterable[Count]) -> Counts:
@@ -274,7 +278,7 @@ def summarise(
         outages=tuple(outcomes.outages(night)),
         convergence=tuple(outcomes.convergence(night)),
         tallies=outcomes.tallies(night),
-        unknown_reasons=outcomes.explain_unknown_jobs(night),
+        undecided=outcomes.explain_open_jobs(night),
         situations=outcomes.list_situations(night),
         settings=settings,
     )

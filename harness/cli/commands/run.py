@@ -257,10 +257,16 @@ def describe(p: Progress, pace: float | None = None) -> str:
     return "  ".join(words)
 
 
-def print_result(recording: Recording, result: Result, *, as_json: bool) -> None:
-    """Prints the verdict, the witness, the path of the report, and commands for the next steps."""
+def _print_error(result: Result) -> None:
     if "\n" in result.error:  # the message leaves out errors with several lines
         screen.lines(result.error, sys.stderr)
+    elif result.error and result.verdict is Valid.INVALID:
+        screen.note(f"the run also had an error, which does not explain its anomalies: {result.error}")
+
+
+def print_result(recording: Recording, result: Result, *, as_json: bool) -> None:
+    """Prints the verdict, the witness, the path of the report, and commands for the next steps."""
+    _print_error(result)
     recording.note_problems()
     folder, settings, history, again = recording.folder, recording.settings, result.history, result.again
     report = folder / run_files.REPORT

@@ -18,7 +18,7 @@ from sunder.harness.plugins.compare.page import page
 from sunder.harness.plugins.compare.picture import NARROW, WIDE, picture
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import Interrupted, run_in_folder
+from sunder.harness.results.running import run_in_folder
 
 PAGE = "index.html"
 PICTURES = {"picture.svg": WIDE, "picture-narrow.svg": NARROW}
@@ -65,11 +65,7 @@ def _record(settings: Settings) -> None:
     """Runs the test and saves it, without printing its verdict, because a comparison only measures."""
     test, recording = build_test(settings), Recording.begin(settings)
     running.announce(settings)
-    try:
-        result = run_in_folder(test, recording, watch=running.watch_run)
-    except Interrupted:  # a part of a run must not be measured
-        recording.discard()
-        raise
+    result = run_in_folder(test, recording, watch=running.watch_run)
     if result.recorded.journal:
         recording.note_problems()
     else:  # the harness raised an exception

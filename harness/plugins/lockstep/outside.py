@@ -80,7 +80,7 @@ def record(
     with scratch.folder("lockstep") as exchange:
         try:
             answer, end, job = _ask(world, test, exchange, hear)
-        except KeyboardInterrupt:
+        except BaseException:
             save_history()
             raise
         if folder is not None:

@@ -123,7 +123,7 @@ class _Task(msgspec.Struct, eq=False):
             awaited = self.send(None)
         except StopIteration:
             del self.tasks.living[self]
-        except (KeyboardInterrupt, SystemExit):
+        except (MemoryError, KeyboardInterrupt, SystemExit):
             raise
         except BaseException as problem:
             del self.tasks.living[self]

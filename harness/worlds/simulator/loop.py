@@ -16,7 +16,16 @@ from typing import Any, Final, Never
 
 import msgspec
 
+from sunder.harness.common.errors import NoProgress
 from sunder.harness.worlds.simulator.future import Future
+
+STORM_EVENTS, STORM_NS, STORM_REQUESTS = 1_000_000, 5_000_000_000, 1_000
+"""A run makes no progress if this many events happen in less than this time, for fewer than this many requests of clients."""
+
+WAITING_MAX = 2_000_000
+"""It also makes none if this many events wait. They would soon fill the memory."""
+
+LOOK_EVENTS = 1_000
 
 
 class Deadlock(RuntimeError):
@@ -83,6 +92,9 @@ class SimLoop(asyncio.BaseEventLoop):
         """The callbacks to run now, each as (callback, arguments). If the arguments are None, the callback is a Handle."""
         self.sequence: Final[Callable[[], int]] = itertools.count(1).__next__
         self._urgent: Final[Callable[[], int]] = itertools.count(-(1 << 62)).__next__
+        self.requests = 0
+        """The number of clients' requests since `_counted_ns`."""
+        self._events = self._counted_ns = 0
 
     # For the simulator
 
@@ -113,15 +125,17 @@ class SimLoop(asyncio.BaseEventLoop):
             heappush(self.heap, (self.now_ns, self._urgent(), fn, args, gate))
 
     def drive(self) -> None:  # noqa: PLR0915 # the hot path: another function call for each event would be noticeable
-        """Runs until a callback calls `stop` or no event is left."""
+        """Runs until a callback calls `stop` or no event is left. Raises NoProgress in a storm of events."""
         heap, ready, pop = self.heap, self.ready, heappop
         popleft = ready.popleft
         gate: Gate | None = None
         args: Any = ()
+        left = LOOK_EVENTS
         while True:
             try:
                 while True:
                     while ready:
+                        left = left - 1 or self._require_progress()
                         fn, args = popleft()
                         if args is None:
                             handle = fn
@@ -136,6 +150,7 @@ class SimLoop(asyncio.BaseEventLoop):
                             fn(*args)
                     if not heap:
                         return
+                    left = left - 1 or self._require_progress()
                     when_ns, _, fn, args, gate = pop(heap)
                     if gate is not None and not gate.open:
                         self.now_ns = when_ns
@@ -154,7 +169,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     self.now_ns = when_ns
                     fn(*args)
                     gate = None
-            except (_Stopped, KeyboardInterrupt, SystemExit):
+            except (_Stopped, NoProgress, MemoryError, KeyboardInterrupt, SystemExit):
                 raise
             except BaseException as problem:
                 # An error in a node's callback belongs in the node's log. Any other error ends the run.
@@ -165,6 +180,23 @@ class SimLoop(asyncio.BaseEventLoop):
                     args[0].failed(problem)
                 else:
                     raise
+
+    def _require_progress(self) -> int:
+        """Returns the number of events until the next call. It reads no real clock, so a seed always stops at the same event."""
+        self._events += LOOK_EVENTS
+        storm = ""
+        if len(self.heap) + len(self.ready) > WAITING_MAX:
+            storm = f"more than {WAITING_MAX:,} events were waiting"
+        elif self._events >= STORM_EVENTS:
+            if (passed_ns := self.now_ns - self._counted_ns) < STORM_NS and self.requests < STORM_REQUESTS:
+                storm = f"{STORM_EVENTS:,} events took only {passed_ns / 1e9:.3f} simulated seconds"
+            self._events, self._counted_ns, self.requests = 0, self.now_ns, 0
+        if storm:
+            raise NoProgress(
+                f"the run made no progress, and was stopped: {storm}. "
+                "Look for a storm of messages between the nodes, or for a loop that waits for no time"
+            )
+        return LOOK_EVENTS
 
     # For asyncio
 

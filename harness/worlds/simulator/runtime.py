@@ -257,6 +257,7 @@ class SimTransport:
         loop = self._loop
         future: asyncio.Future[bytes] = asyncio.Future(loop=loop)
         call = Call(payload, future, self._reply)
+        loop.requests += 1
         now_ns = loop.now_ns
         arrives_ns = now_ns + self._request_ns(now_ns)
         heappush(loop.heap, (arrives_ns, loop.sequence(), self._on_arrival, (call,), None))

@@ -510,7 +510,7 @@ def record(outcomes: Outcomes, night: Any, job: Job, verdict: Valid, *fingerprin
     ("seen", "code"),
     [
         ([Valid.VALID], 0),
-        ([Valid.VALID, Valid.UNKNOWN], 0),
+        ([Valid.VALID, Valid.VALID, Valid.UNKNOWN], 2),
         ([Valid.UNKNOWN], 2),
         ([Valid.UNKNOWN, Valid.HARNESS_ERROR], 255),
         ([Valid.HARNESS_ERROR, Valid.INVALID, Valid.VALID], 1),
@@ -525,11 +525,9 @@ def test_the_worst_job_decides_the_exit_code_of_a_night(tmp_path: Path, seen: li
         grouping.group_alike(outcomes, night)
         whole = summary.summarise(tmp_path, outcomes, night, planned=[jobs(1)[0]])
     assert whole.exit_code == code
-    assert ("1 configuration proved nothing: see the unknown jobs" in message.text(whole)) == (
-        Valid.UNKNOWN in seen and Valid.VALID not in seen
-    )
+    assert ("1 configuration stayed unknown" in message.text(whole)) == (Valid.UNKNOWN in seen)
     listed = message.markdown(whole)
-    assert (f"* **Proved nothing** ({jobs(1)[0].label}): it is unknown" in listed) == bool(whole.undecided)
+    assert (f"* **Unknown** ({jobs(1)[0].label}): seed" in listed) == (Valid.UNKNOWN in seen)
     assert (f"* **Did not run** ({jobs(1)[0].label})" in listed) == (not seen)
 
 

@@ -117,14 +117,21 @@ def test_a_night_that_ran_out_of_time_is_valid_if_it_tested_every_configuration(
         assert s.exit_code == code
 
 
-def test_a_night_with_a_few_unknown_jobs_is_valid_if_the_others_prove_enough(outcomes: Outcomes) -> None:
-    def unsure(seed: int, **flags: Any) -> FinishedJob:
-        return FinishedJob(job(seed, **flags), Result(verdict=Valid.UNKNOWN, message="unknown"))
+def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) -> None:
+    def unsure(seed: int, *gaps: str, **flags: Any) -> FinishedJob:
+        return FinishedJob(job(seed, **flags), Result(verdict=Valid.UNKNOWN, message="unknown"), gaps=gaps)
 
-    assert told(outcomes, night(outcomes, "aaa", unsure(1), good(2), good(3))).exit_code == 0
-    assert told(outcomes, night(outcomes, "aaa", unsure(1), unsure(2), good(3))).exit_code == 2
-    quiet = unsure(4, nemesis="none")  # the only job with this configuration
-    assert told(outcomes, night(outcomes, "aaa", quiet, good(2), good(3))).exit_code == 2
+    def exit_code(*unknown: FinishedJob) -> int:
+        valid = [FinishedJob(job(seed), good(seed).result, proved=("fault:kill", "load")) for seed in (8, 9)]
+        return told(outcomes, night(outcomes, "aaa", *unknown, *valid)).exit_code
+
+    assert exit_code(unsure(1, "fault:kill"), unsure(2, "fault:kill", "load")) == 0
+    assert exit_code(unsure(1)) == 2, "it has more than gaps"
+    assert exit_code(unsure(1, "fault:kill", "fault:pause")) == 2, "no job has proved a pause"
+    assert exit_code(*(unsure(seed, "load") for seed in (1, 2, 3))) == 2, "most jobs miss it"
+    assert exit_code(unsure(1, "load", nodes=7), good(2, nodes=7)) == 2, (
+        "the proofs have another configuration"
+    )
 
 
 def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:

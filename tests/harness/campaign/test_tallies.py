@@ -51,7 +51,8 @@ def test_the_nights_of_the_previous_version_are_kept() -> None:
     Outcomes(Path(DATABASE)).close()
     with closing(sqlite3.connect(DATABASE)) as old:
         old.executescript(
-            "DROP TABLE tally; INSERT INTO night VALUES (1, '2026-12-01T00:00:00Z', NULL, NULL, 0); PRAGMA user_version = 7"
+            "DROP TABLE tally; DROP TABLE proof; DROP TABLE gap;"
+            " INSERT INTO night VALUES (1, '2026-12-01T00:00:00Z', NULL, NULL, 0); PRAGMA user_version = 7"
         )
     with closing(Outcomes(Path(DATABASE))) as outcomes:
         [night] = outcomes.nights(1)
