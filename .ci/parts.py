@@ -94,6 +94,13 @@ NIGHT = (
         minutes_max=60,
     ),
     Part(
+        "mutation",
+        "100 random breaks in the checkers and in judging; lists those that no test notices",
+        ('python -u .ci/mutation.py "$CI_NIGHT/mutation" --survivors-max 45',),
+        "tools",
+        minutes_max=90,
+    ),
+    Part(
         "simulation",
         "long tests without containers, such as all planted bugs",
         Suite("nightly", options="--dist load"),

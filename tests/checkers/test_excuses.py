@@ -1,0 +1,149 @@
+"""The borders of what excuses an anomaly, and of what proves a fault. Mutation tests have shown these gaps."""
+
+from typing import Any
+
+import pytest
+from test_error_ledger import NODES, fault, heal, observe, pair
+
+from sunder.checkers.health import crossings, expected
+from sunder.checkers.health.departures import list_doubts
+from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
+from sunder.checkers.registry import CHECKERS
+from sunder.checkers.verdict import Anomaly
+from sunder.harness.judging.verdicts import judge
+from sunder.history.alarms import DEPARTURE
+from sunder.history.cluster_state import STARTING
+from sunder.history.history import NEVER, History
+from sunder.history.op import Header, Op
+
+S = 10**9
+
+
+def tell(*steps: list[Op], **header: Any) -> History:
+    return History(Header(nodes=NODES, **header), [event for step in steps for event in step])
+
+
+def exited(at: int, node: str = "n1", **more: Any) -> dict[str, Any]:
+    return {"exits": [{"node": node, "how": "exit status 1", "running_ns": at * S, "at_ns": at * S, **more}]}
+
+
+STOP = fault(1, "stop", nodes=["n1"])
+KILLED = observe(3, DEPARTURE, {"node": "n1", "text": "killed", "has_killed": True})
+HURRIED = observe(3, DEPARTURE, {"node": "n1", "text": "started early"})
+
+
+@pytest.mark.parametrize(
+    ("state", "ended", "is_excused"),
+    [
+        ({}, exited(4), True),
+        ({}, exited(2), False),
+        ({}, exited(4, "n2"), False),
+        ({}, exited(6), False),
+        ({"silent": ["n2"]}, exited(6), False),
+        ({"silent": ["n1"]}, exited(6), True),
+        ({"processes": {"n1": "dead"}}, exited(6), True),
+    ],
+)
+def test_a_departure_excuses_a_crash_of_its_node_until_it_serves(
+    state: Any, ended: Any, is_excused: bool
+) -> None:
+    steps = observe(0, "cluster-state", {}), STOP, HURRIED, observe(5, "cluster-state", state)
+    history = tell(*steps, observe(9, "processes", ended), guarantees={"crashes": True})
+    assert judge(history).verdict == ("unknown" if is_excused else "invalid")
+
+
+def test_only_a_kill_that_nobody_asked_for_excuses_later_damage() -> None:
+    def is_excused(departure: list[Op], last: int, *families: str) -> bool:
+        [doubt] = list_doubts(tell(STOP, STOP, STOP, departure, STOP, families=families))
+        return doubt.explains(CHECKERS["lost_writes"], Anomaly(kind="lost", message="", witness=(0, last)))
+
+    assert is_excused(KILLED, 5)
+    assert not is_excused(KILLED, 3)
+    assert not is_excused(KILLED, 5, "kill")
+    assert not is_excused(HURRIED, 5)
+
+
+def test_an_error_of_sunder_excuses_no_exit_that_was_recorded_before_it() -> None:
+    early = pair(1, "probe", "processes", value=exited(1), meta={"partial": True})
+    rest = pair(2, 0, "get", "info", meta={"harness_error": True}), observe(9, "processes", exited(1))
+    assert judge(tell(early, *rest, guarantees={"crashes": True})).verdict == "invalid"
+    assert judge(tell(*rest, guarantees={"crashes": True})).verdict == "harness-error"
+
+
+SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})
+LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
+
+
+@pytest.mark.parametrize(
+    ("family", "later", "end_ns"),
+    [
+        ("kill", heal(2, "restart", nodes=["n2"]), 2 * S),
+        ("kill", heal(2, "restart", nodes=["n3"]), NEVER),
+        ("kill", heal(2, "resume", "pause"), NEVER),
+        ("kill", SLOW_START, NEVER),
+        ("kill", SLOW_START + LOOKS, 4 * S),
+        ("pause", heal(2, "resume", "pause", verified=False) + heal(3, "resume", "pause"), 3 * S),
+    ],
+)
+def test_a_fault_excuses_exits_until_all_its_nodes_are_back(
+    family: str, later: list[Op], end_ns: int
+) -> None:
+    history = tell(observe(0, "cluster-state", {}), fault(1, family, nodes=["n1", "n2"]), later)
+    assert expected.end_ns(history, history.nemesis[0], ["n1", "n2"]) == end_ns
+
+
+def tried(operation: str = "compact", **more: Any) -> list[Op]:
+    return observe(2, "maintenance", {"operation": operation, "began_ns": S, **more})
+
+
+REFUSED = fault(1, "custom", "maintenance", "fail")
+CALM = tried("repair", error="timeout", was_calm=True)
+
+
+@pytest.mark.parametrize(
+    ("steps", "schedule", "outcome"),
+    [
+        ([], "", "untested"),
+        (REFUSED + tried(), "", "met"),
+        (REFUSED + tried(), "mine", "untested"),
+        (fault(1, "kill", outcome="fail") + tried(), "mine", "met"),
+        (tried(was_idle=True), "", "untested"),
+        (tried(error="timeout"), "", "untested"),
+        (CALM, "", "open"),
+        (tried() + CALM * (ATTEMPTS_MAX - 1), "", "met"),
+        (tried() + CALM * ATTEMPTS_MAX, "", "open"),
+        (tried("repair") + CALM * ATTEMPTS_MAX, "", "met"),
+        (tried() + tried("repair", error="timeout") * ATTEMPTS_MAX, "", "met"),
+        (tried() + tried("repair", error="NameError: x"), "", "open"),
+    ],
+)
+def test_maintenance_must_work_unless_a_fault_hinders_it(
+    steps: list[Op], schedule: str, outcome: str
+) -> None:
+    proof = prove_maintenance(tell(steps, config={"faults": schedule}))
+    assert ("met" if proof.is_met else "untested" if proof.is_untested else "open") == outcome
+
+
+@pytest.mark.parametrize(
+    ("write", "read"),
+    [
+        (("cas", [1, 7]), ("get", [7])),
+        (("enqueue", 7), ("dequeue", 7)),
+        (("txn", [["w", "x", 7]]), ("txn", [["r", "x", 7]])),
+        (("txn", [["append", "x", 7]]), ("txn", [["r", "x", [6, 7]]])),
+    ],
+)
+def test_any_kind_of_data_can_cross_a_partition(write: tuple[str, Any], read: tuple[str, Any]) -> None:
+    def has_crossed(*blocked: str, writes: int = 1, outcome: str = "ok") -> bool:
+        history = tell(
+            observe(0, "connections", {"direct": True}),
+            pair(0, 2, "get"),
+            pair(1, 0, write[0], value=write[1], key="x", node="n1") * writes,
+            pair(2, 1, read[0], outcome, read[1], key="x", node="n2"),
+        )
+        return crossings.find(history, [("n1", each) for each in blocked], 0, len(history)) is not None
+
+    assert has_crossed("n2", "n3")
+    assert not has_crossed("n2"), "it may have passed through n3"
+    assert not has_crossed("n2", "n3", writes=2)
+    assert not has_crossed("n2", "n3", outcome="fail")
