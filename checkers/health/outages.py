@@ -186,7 +186,8 @@ class Outages(Checker):
             and outage.ns > allowed * 1e9
             and not any(begin < outage.end_ns and outage.begin_ns < end for begin, end in hindered)
         ]
-        if allowed is not None:  # the limit also holds before the first fault, and without any
+        # The limit also holds before the first fault, and without any.
+        if allowed is not None and (history.header.keeps_books or not history.header.families):
             first_ns = faults[0].op.invoke.time if faults else sys.maxsize
             early = [each for each in every if min(each.end_ns, first_ns) - each.begin_ns > allowed * 1e9]
             anomalies[:0] = [_too_long(None, each, allowed) for each in early]
@@ -422,4 +423,4 @@ def _too_long(fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
         slowest.setdefault(op.node, op)
     steps += [(op, "did not succeed during the outage") for op in [*slowest.values()][:WAITING_SHOWN]]
     context = [(outage.after, "the first operation that succeeded after the outage")] if outage.after else []
-    return anomaly("outage", None, message, steps, context=context)
+    return anomaly("outage" if fault else "outage-without-fault", None, message, steps, context=context)
