@@ -69,7 +69,9 @@ class Invariants(Checker):
         checked = counts[-1] if counts else {}
         scope = Scope.of_run(history, sum(checked.values()), "invariants", sorted(checked))
         undecided = "" if history.header.simulated else "only the simulator checks invariants"
-        return conclude(history, self, anomalies, undecided=undecided, judged=True, scope=scope)
+        return conclude(
+            history, self, anomalies, undecided=undecided, judged=self.notices(history), scope=scope
+        )
 
 
 def _anomaly(history: History, look: Operation) -> Anomaly | None:

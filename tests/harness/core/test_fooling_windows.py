@@ -20,7 +20,7 @@ from sunder.checkers import running
 from sunder.checkers.verdict import OverBudget, Verdict
 from sunder.harness.core.participants import audits
 from sunder.harness.judging import histories, outline, run_files
-from sunder.harness.judging.follower import Follower, JudgeFailed
+from sunder.harness.judging.follower import Follower
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.history.journal import Journal, read_journal
 from sunder.history.op import NEMESIS, Header, Op, Process, is_auditor
@@ -188,8 +188,8 @@ def test_the_death_of_the_judge_ends_the_run_also_after_an_anomaly(monkeypatch: 
         return anomaly
 
     monkeypatch.setattr(Follower, "find_anomaly", find_and_kill)
-    with pytest.raises(JudgeFailed):
-        run(Losing, time_seconds=600)
+    result = run(Losing, time_seconds=600)
+    assert result.verdict == "invalid" and "JudgeFailed" in result.error
     assert [*read_journal(run_files.HISTORY).phases] == ["safety"]
 
 

@@ -263,7 +263,10 @@ def test_a_database_from_a_manifest_is_removed_after_the_run_and_after_kill_9(tm
     assert found.pod("created-0") is None
 
 
-def test_no_fault_hits_a_cluster_that_the_user_did_not_name(tmp_path: Path) -> None:
+def test_no_fault_hits_a_cluster_that_the_user_did_not_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SUNDER_PLUGINS", "")  # later tests must not get this client
     (tmp_path / "client.py").write_text(
         "import sunder\nclass Own(sunder.Client):\n    port = 1\n    read = write = id\n"
     )
