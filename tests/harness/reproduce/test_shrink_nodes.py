@@ -361,7 +361,7 @@ def test_a_run_of_a_system_that_cannot_be_simulated_is_shrunk_where_it_ran(
     settings = Settings(system="redis", world="docker", workload="set")
     redis = msgspec.structs.replace(saved(), settings=settings, schedule=Schedule())
 
-    def read(path: Path) -> Input:
+    def read(path: Path, allowed: object = None) -> Input:
         return redis
 
     monkeypatch.setattr(inputs, "read", read)
