@@ -34,7 +34,7 @@ CONTROL_LINE = f'{{"msg": "{CONTROL}"}}'
 """The known signal for logs. It is JSON, because the log may pass a program that accepts nothing else."""
 
 CONTROL_ASSERTION = (
-    '{"antithesis_assert": {"hit": true, "must_hit": false, "assert_type": "always", "condition": false, '
+    '{"antithesis_assert": {"hit": true, "must_hit": false, "assert_type": "reachability", "condition": false, '
     f'"message": "{CONTROL}"}}}}'
 )
 """The known signal for files with assertions."""

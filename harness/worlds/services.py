@@ -15,7 +15,10 @@ SHARED_OUTPUT = f"{OUTPUT}/sdk.jsonl"
 """The file to which programs without an SDK append their assertions."""
 
 OWN_OUTPUT = f"{OUTPUT}/container.jsonl"
-"""The file for the SDK of the container's own program, unless the world reads these assertions itself."""
+"""The file for the SDK of the container's own program, if its other files are read-only."""
+
+COMMAND_OUTPUT = f"{OUTPUT}/command-{{}}.jsonl"
+"""The file for the SDK of a command, by its number. The SDK empties its file, so each command needs its own."""
 
 QUIET = f"{OUTPUT}/quiet"
 """$ANTITHESIS_STOP_FAULTS appends `ID SECONDS` to this file, and waits until the file `quiet-ID` exists."""
@@ -44,7 +47,7 @@ class Service(Protocol):
         ...
 
     async def read_lines(self, path: str) -> list[str]:
-        """Returns the complete lines of a file. Returns none if there is no such file."""
+        """Returns the lines of a file. Returns none if there is no such file."""
         ...
 
     async def touch(self, path: str) -> None: ...

@@ -13,6 +13,7 @@ from case_folders import copy_case, select_obligations
 from commands import environment
 from containers import node_image
 
+from sunder.history.controls import list_controls
 from sunder.history.journal import read_journal
 
 pytestmark = pytest.mark.docker
@@ -93,3 +94,58 @@ def test_an_assertion_counts_although_its_location_has_a_null(tmp_path: Path) ->
     result = copy_case(tmp_path, "template-assertion-with-null-field").judge(TEMPLATE)
     assert result["verdict"] == "invalid"
     assert "not true: writes are kept (finally_check:2)" in result["message"]
+
+
+@pytest.mark.parametrize("world", WORLDS)
+def test_an_assertion_is_found_in_the_file_that_the_compose_file_names(tmp_path: Path, world: str) -> None:
+    result = copy_case(tmp_path, "assertion-goes-to-own-file").judge(f"{RUN} --world {world} --runs runs")
+    assert result["verdict"] == "invalid"
+    assert select_obligations(result, "broken")["log:db1"].endswith("not true: terms grow")
+    controls = list_controls(read_journal(next(tmp_path.glob("runs/latest/history.*"))))
+    assert controls["logs"] == controls["assertions"] == ["db1"]
+
+
+@NIGHT
+def test_an_assertion_is_found_although_a_health_check_empties_its_file(tmp_path: Path) -> None:
+    result = copy_case(tmp_path, "health-check-empties-sdk-file").judge(
+        f"run --client client.py {COMMON} --time 5s"
+    )
+    assert result["verdict"] == "invalid"
+    assert "not true: the term never goes back" in result["message"]
+
+
+@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize(
+    ("variables", "problem"),
+    [
+        ({"AFTER": "2>/dev/null"}, "goes to /dev/null"),
+        ({"AFTER": "2>&1 | sed s/^/db:/"}, "goes to a pipe"),
+        ({"BEFORE": "ANTITHESIS_SDK_LOCAL_OUTPUT=/none/sdk"}, "that db1 writes to /none/sdk"),
+    ],
+)
+def test_a_control_that_fails_stops_the_run(
+    tmp_path: Path, world: str, variables: dict[str, str], problem: str
+) -> None:
+    ended = copy_case(tmp_path, "log-lines").sunder(f"{RUN} --world {world}", **variables)
+    assert ended.returncode == 254
+    assert problem in " ".join(ended.stderr.split())
+
+
+SDK = "open(os.environ['ANTITHESIS_SDK_LOCAL_OUTPUT'], 'w')"
+
+
+@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize(
+    ("variables", "verdict", "reason"),
+    [
+        ({"AFTER": "2>&1 | cat", "THEN": SDK}, "valid", "logs"),
+        ({"AFTER": "2>/tmp/errors", "LINE": "panic: no term"}, "invalid", "panic: no term"),
+        ({"THEN": "os.dup2(os.open(os.devnull, 1), 2)"}, "unknown", "goes to /dev/null"),
+        ({"THEN": f"print('torn', end='', file={SDK}, flush=True)"}, "unknown", "cannot be read"),
+    ],
+)
+def test_output_that_takes_another_way_is_judged_or_open(
+    tmp_path: Path, world: str, variables: dict[str, str], verdict: str, reason: str
+) -> None:
+    result = copy_case(tmp_path, "log-lines").judge(f"{RUN} --world {world}", **variables)
+    assert result["verdict"] == verdict and reason in result["message"], result["message"]

@@ -22,7 +22,6 @@ ADDRESSES, MEMORY = {}, {}
 
 WRAPPERS = {
     "thread-dies-in-a-log-file": "exec {} >>/tmp/output 2>&1",
-    "alarms-go-nowhere": "exec {} 2>/dev/null",
     "exits-inside-a-loop": "while :; do {}; done",
 }
 """Commands around the server that hide its defect."""

@@ -147,7 +147,7 @@ VARIANTS = {
         "unknown", "heal:heals-to-third-value", ("at: 3.5s, fault: heals-to-third-value, nodes: n1, for: 1s",)
     ),
     "fault-only-prints": Variant("unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",)),
-    "alarms-go-nowhere": Variant("unknown", "log:n3"),
+    "alarms-go-nowhere": Variant("unknown", "log:n3", (ARM,)),
     "writes-outside-its-data": Variant(
         "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",)
     ),

@@ -191,6 +191,8 @@ class Node:
         if DEFECT in ALARMS:
             print(ALARMS[DEFECT], file=sys.stderr, flush=True)
         match DEFECT:
+            case "alarms-go-nowhere":
+                os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
             case "aborts":
                 os.abort()
             case "exits-quietly" | "exits-inside-a-loop" if not RESTARTED or DEFECT == "exits-quietly":

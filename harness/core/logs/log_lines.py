@@ -8,6 +8,8 @@ from typing import Any, Protocol
 
 import msgspec
 
+from sunder.history.alarms import CONTROL_LINE
+
 OPERATOR = "operator"
 """The name of the log of the database's operator, if an orchestrator runs the nodes."""
 
@@ -88,6 +90,7 @@ def read(logs: Mapping[str, Text], began: int | None = None, times_ns: Sequence[
     for node in sorted(logs):
         log = logs[node]
         texts = log[:].splitlines() if len(log) <= LONG else [*_lines_around(log, began or 0, times_ns)]
+        texts = [text for text in texts if text != CONTROL_LINE]
         if all(moment(text) is None for text in texts):
             untimed += [(node, text.rstrip()) for text in [x for x in texts if x.strip()][-_LAST_MAX:]]
             continue

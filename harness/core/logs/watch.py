@@ -118,7 +118,10 @@ class AlarmWatch:
         outputs = {node: self._world.output(node) for node in self._list_nodes()}
         for name, lines in self._cluster.assertions.items():
             own = outputs.get(name, Output(""))
-            outputs[name] = own._replace(assertions=[*own.assertions, *lines])
+            known = {line for line, _, _ in lines}  # the world may have followed the same files
+            outputs[name] = own._replace(
+                assertions=[*(e for e in own.assertions if e[0] not in known), *lines]
+            )
         return dict(sorted(outputs.items()))
 
     def _scan(

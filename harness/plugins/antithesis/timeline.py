@@ -21,7 +21,7 @@ from sunder.harness.core.interpreter import Worker
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, OWN_CHECKS, Ended
-from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Service, list_services
+from sunder.harness.worlds.services import COMMAND_OUTPUT, QUIET, Service, list_services
 from sunder.history.generator import MS, NEVER, Ask, Context, Generator, Pending, Step
 from sunder.history.op import NEMESIS, TEST_COMMAND, Op
 from sunder.history.recorder import Recorder
@@ -112,7 +112,7 @@ class Template(Participant):
         await self._await_commands([*self._running], limit_s)
 
     async def finish(self) -> None:
-        """Runs the final check, and collects the remaining assertions."""
+        """Runs the final check."""
         if not self._select(*DRIVERS):
             services = list_services(self.session.world)
             counts = {each.name: count_checks(await each.read_records()) for each in services}
@@ -126,9 +126,6 @@ class Template(Participant):
         if last:
             await self._await_commands([self._start(last)], self._limit_s)
         await _cancel(self._background)
-        for service in list_services(self.session.world):
-            for file in (SHARED_OUTPUT, OWN_OUTPUT):
-                await self._collect(service, file)
 
     # Choices
 
@@ -206,7 +203,7 @@ class Template(Participant):
 
     async def _execute(self, command: Command, asked: Op) -> Op:
         service = command.service
-        file = f"{OUTPUT}/command-{next(self._numbers)}.jsonl"  # the SDK empties its file, so each command needs its own
+        file = COMMAND_OUTPUT.format(next(self._numbers))
         self._read[service.name, file] = 0, asked.time
         outcome = await service.run(command.path, file)
         is_stopped = self._is_stopping and bool(outcome.status)
@@ -251,11 +248,10 @@ class Template(Participant):
         self.session.cluster.assertions.setdefault(service.name, []).extend(lines)
 
     async def _watch(self) -> None:
-        """Collects the assertions of shell scripts, and grants quiet periods."""
+        """Grants quiet periods."""
         with_commands = dict.fromkeys(each.service for each in self._commands)
         while True:
             for service in with_commands if self._select(*DRIVERS) else list_services(self.session.world):
-                await self._collect(service, SHARED_OUTPUT)
                 for line, _, _ in await self._read_new_lines(service, QUIET):
                     request, _, seconds = line.partition(" ")
                     await self._stop_faults(float(seconds) if seconds.replace(".", "", 1).isdecimal() else 0)

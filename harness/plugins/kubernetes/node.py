@@ -53,6 +53,7 @@ class PodShell(Remote):
 
 
 class PodNode(RunningNode):
+    takes_controls = False
     shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "SIGKILL to all processes of the container, which Kubernetes then starts again",

@@ -24,7 +24,7 @@ from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
 from sunder.harness.worlds.containers.foreign import ForeignContainers, covers, make_tmpfs
 from sunder.harness.worlds.containers.lifecycle import adapt_program
-from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode
+from sunder.harness.worlds.containers.node import SDK_FILE, SDK_FILE_IN_MEMORY, ContainerNode
 from sunder.harness.worlds.containers.roles import NODE, OTHER, find_network
 from sunder.harness.worlds.containers.services import ENVIRONMENT, VOLUME, ContainerService, pack_volume
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem, reason_in
@@ -193,6 +193,8 @@ class ComposeContainers(ForeignContainers):
             own["volumes"].append({"type": "volume", "source": volume, "target": VOLUME})
         if self._gets_sdk_file(name):
             own["environment"] = {**own.get("environment", {}), SDK_OUTPUT: SDK_FILE}
+        else:
+            own["environment"] = {SDK_OUTPUT: SDK_FILE_IN_MEMORY, **own.get("environment", {})}
         return own
 
     def _rewrite_volume(self, service: str, volume: dict[str, Any]) -> dict[str, Any]:

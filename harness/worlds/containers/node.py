@@ -13,6 +13,7 @@ import io
 import tarfile
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import PurePosixPath
 from typing import IO, Any, ClassVar
 
@@ -29,6 +30,7 @@ from sunder.harness.worlds.containers.engine import (
     ask_engine,
 )
 from sunder.harness.worlds.containers.lifecycle import read_health_check
+from sunder.harness.worlds.nodes.assertion_files import call_agent, list_paths
 from sunder.harness.worlds.nodes.node import (
     HEALTH_S,
     LOG_S,
@@ -41,10 +43,18 @@ from sunder.harness.worlds.nodes.node import (
 )
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.harness.worlds.processes import Signal
+from sunder.harness.worlds.services import COMMAND_OUTPUT, SHARED_OUTPUT
+from sunder.history.alarms import GAP
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
 
 SDK_FILE = "/sunder-assertions.jsonl"
 """The file in a container to which the Antithesis SDK writes. The SDK empties it at each start."""
+
+SDK_FILE_IN_MEMORY = f"/dev/shm{SDK_FILE}"
+"""Replaces SDK_FILE if the files of the container are read-only."""
+
+FOLLOWED = "/run/sunder-assertions"
+"""The file in the helper with the output of agents/logs.py."""
 
 EVENT_ATTEMPTS = 3
 
@@ -83,7 +93,12 @@ class ContainerNode(RunningNode):
         self._began = self._exited_ns // 10**9
         self._unrecorded: list[str] = []
         """Says how the container exited, for each known exit that is not in `exits` yet."""
-        self._seen_lines: set[tuple[int, str]] = set()
+        self._followed: set[tuple[int, str]] = set()
+        """The files for which an agent was started, each with the PID of the container."""
+        self._followed_pid = 0
+        """The last PID for which an agent has said that it works."""
+        self.has_old_assertions = False
+        """Whether the files have lines from before the test, which the next read must skip."""
         super().__init__(name, address, ContainerShell(name, client, helper, self._enter), program)
 
     @property
@@ -230,12 +245,34 @@ class ContainerNode(RunningNode):
         """Returns further exits, because the engine may restart a container several times between two calls."""
         if is_dead:
             await self._ask(self._note_exits)
-        with contextlib.suppress(docker.errors.APIError, tarfile.TarError):  # the container has no such file
-            lines = await self._ask(lambda api: read_lines(api, self.container, SDK_FILE))
-            self._note_assertions(line for line in lines if (self.pid, line) not in self._seen_lines)
-            self._seen_lines = {(self.pid, line) for line in lines}
         hidden, self._unrecorded = self._unrecorded, []
         return [("", how) for how in hidden]
+
+    async def _read_assertions(self, is_dead: bool) -> None:
+        """Asks the engine, which can read a stopped container. An agent saves the lines of a file that is emptied."""
+        files = self.assertions
+        files.paths.update(list_paths(self._config.get("Env") or (), self._config.get("WorkingDir") or "/"))
+        for line in (await self._read_files(FOLLOWED)).get(FOLLOWED, ()) if self._followed else ():
+            path, _, text = line.partition("\t")
+            if line.isdigit():
+                self._followed_pid = int(line)
+            else:  # a line without a path is an error of the agent, and counts as unreadable
+                files.add_lines(path, [text if "\t" in line else line], self.pid, self._running_ns)
+        for path in sorted(files.paths):
+            with contextlib.suppress(docker.errors.APIError, tarfile.TarError):  # it has no such file
+                content = await self._ask(partial(read_text, container=self.container, path=path))
+                files.add_content(
+                    path, content, self.pid, self._running_ns, is_followed=self._followed_pid == self.pid
+                )
+        if self.has_old_assertions:
+            files.lines, self.has_old_assertions = [], False
+        if not is_dead and (
+            new := sorted(each for each in files.paths if (self.pid, each) not in self._followed)
+        ):
+            patterns = [*new, *[COMMAND_OUTPUT.format("*")] * (SHARED_OUTPUT in new)]
+            agent = call_agent("follow", str(self.pid), GAP, *patterns)
+            await self.remote.run(f"( setsid {agent} >>{FOLLOWED} 2>&1 </dev/null & )")
+            self._followed |= {(self.pid, each) for each in new}
 
     def _note_exits(self, api: Any) -> None:
         """Adds the container's new exits to `_unrecorded`. The engine remembers only its recent events."""
@@ -358,14 +395,14 @@ class ContainerNode(RunningNode):
         return await ask_engine(question, limit_s)
 
 
-def read_lines(api: Any, container: str, path: str) -> list[str]:
-    """Returns the complete lines of a file in a container. Raises the SDK's NotFound if there is no such file."""
+def read_text(api: Any, container: str, path: str) -> str:
+    """Returns a file of a container. Raises the SDK's NotFound if there is no such file."""
     parts, described = api.get_archive(container, path)
     with tarfile.open(fileobj=io.BytesIO(b"".join(parts))) as tar:
         file = (
             tar.extractfile(described["name"]) if described["size"] and not described["linkTarget"] else None
         )
-        return file.read().decode(errors="replace").split("\n")[:-1] if file else []
+        return file.read().decode(errors="replace") if file else ""
 
 
 def address_of(seen: dict[str, Any], usual: str = "") -> str:

@@ -23,9 +23,9 @@ from sunder.harness.worlds.containers.engine import (
     read_frames,
     take_socket,
 )
-from sunder.harness.worlds.containers.node import SDK_FILE, read_lines
+from sunder.harness.worlds.containers.node import SDK_FILE, read_text
 from sunder.harness.worlds.nodes.listener import TREE
-from sunder.harness.worlds.nodes.program import SDK_OUTPUT
+from sunder.harness.worlds.nodes.program import SDK_FOLDER, SDK_OUTPUT
 from sunder.harness.worlds.nodes.provider import archive
 from sunder.harness.worlds.services import OUTPUT, OWN_OUTPUT, QUIET, SHARED_OUTPUT, Outcome
 
@@ -34,7 +34,7 @@ VOLUME = str(PurePosixPath(OUTPUT).parent)
 
 ENVIRONMENT = {
     SDK_OUTPUT: OWN_OUTPUT,
-    "ANTITHESIS_OUTPUT_DIR": OUTPUT,
+    SDK_FOLDER: OUTPUT,
     "ANTITHESIS_STOP_FAULTS": f"{VOLUME}/stop-faults",
 }
 
@@ -100,7 +100,7 @@ class ContainerService:
     async def read_lines(self, path: str) -> list[str]:
         def read(api: Any) -> list[str]:
             try:
-                return read_lines(api, self.container, path)
+                return [line for line in read_text(api, self.container, path).split("\n") if line]
             except docker.errors.NotFound:
                 return []
 

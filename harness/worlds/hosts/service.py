@@ -48,6 +48,7 @@ class ServiceNode(RunningNode):
         "CONT": "SIGCONT to all processes of the service",
     }
 
+    takes_controls = False
     _unit = ""
     """The unit of systemd whose journal is the log. Empty if the log is a file."""
     _began = ""

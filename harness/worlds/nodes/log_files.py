@@ -56,6 +56,11 @@ def is_log(path: str, head: str) -> bool:
     return bool(_SANITIZER.match(head) or (is_named and _LOG_LINE.search(head)))
 
 
+def is_nowhere(target: str) -> bool:
+    """Whether nobody can read what a process writes to a descriptor with this target."""
+    return target == "/dev/null" or target.endswith(" (deleted)")
+
+
 def lost_at(place: str) -> str:
     """Says that the alarms of a server are lost, because its standard error leads to this place."""
     return (
@@ -90,6 +95,8 @@ class LogFiles:
         self._remote = remote
         self._files: dict[str, _File] = {}
         self._stderr: set[str] = set()
+        self._deleted: set[str] = set()
+        """The deleted files that were open at the last look. During a rotation, this lasts only a moment."""
         self._data: set[str] = set()
         """The files that have turned out to be no logs."""
         self._began_ns = self._looked_ns = time.monotonic_ns()
@@ -102,6 +109,11 @@ class LogFiles:
         """Why some lines were not copied."""
         self.diverted = ""
         """The pipe or socket that is the server's standard error, unless the node's first process has it too."""
+
+    def count_from(self, began_ns: int) -> None:
+        """Says that the node has started at this earlier wall-clock time, so that its first lines count too."""
+        self._began_ns = self._looked_ns = time.monotonic_ns() - (time.time_ns() - began_ns)
+        self._is_first = False
 
     def has(self, path: str) -> bool:
         """Whether this file is a log."""
@@ -161,7 +173,7 @@ class LogFiles:
 
     def _note_stderr(self, own: str, usual: str) -> None:
         """Notes whether the alarms of the server get lost. `usual` is the standard error of the node's first process."""
-        if own == "/dev/null" or own.endswith(" (deleted)"):
+        if is_nowhere(own):
             self.problem = lost_at(own)
         elif own != usual and not own.startswith("/"):
             self.diverted = own.partition(":")[0]
@@ -184,6 +196,10 @@ class LogFiles:
         )
         links = re.findall(r"(?m)^/proc/\S+/(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output)
         errors = {int(pid): path for pid, path in re.findall(r"(?m)^/proc/(\d+)/fd/2 (.+)$", reply.output)}
+        for _, path in links:
+            if (name := path.removesuffix(" (deleted)")) != path and self.has(name) and name in self._deleted:
+                self.problem = f"{name} was deleted while the server had it open"
+        self._deleted = {path.removesuffix(" (deleted)") for _, path in links if is_nowhere(path)}
         self._stderr |= {path for name, path in links if name == "2" and not path.endswith(" (deleted)")}
         found = [*sorted(self._stderr), *(path for _, path in links if re.fullmatch(_NAME, path))]
         if folders:

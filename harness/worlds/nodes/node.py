@@ -10,7 +10,7 @@ import re
 import secrets
 import shlex
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import IO, ClassVar, NamedTuple, get_args
 
@@ -18,14 +18,15 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import IN_BACKGROUND, Callers, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
+from sunder.harness.worlds.nodes.assertion_files import AssertionFiles, call_agent, list_paths
 from sunder.harness.worlds.nodes.callers import PRINT_TABLES, read_callers
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
-from sunder.harness.worlds.nodes.program import FOLDER, LOG, SDK_OUTPUT, VERSION, Program
+from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
-from sunder.history.alarms import LEFT_CLUSTER, MANAGED, REPLACED, RESTARTED, VANISHED, Exit
+from sunder.history.alarms import CONTROL, LEFT_CLUSTER, MANAGED, REPLACED, RESTARTED, VANISHED, Exit
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 
@@ -56,9 +57,6 @@ ENDED = f"{FOLDER}/ended"
 
 BEGUN = f"{FOLDER}/begun"
 """If a node runs several programs, this file exists once the run has begun."""
-
-ASSERTIONS = f"{FOLDER}/assertions"
-"""The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
 
 COMMAND_EFFECT_NS = 5_000_000_000
 """The maximum time from the end of a user's command until an exit that it may have caused."""
@@ -110,6 +108,14 @@ class RunningNode:
     }
     keeps_network: bool = True
     """Whether the node keeps its network and its firewall rules when it restarts."""
+    takes_controls = True
+    """Whether sunder writes known lines into the node's logs, and reads its assertions."""
+    controls: Sequence[str] = ()
+    """The sensors that have passed their control."""
+    has_control_in_log = False
+    """Whether the main log has had the line of the control. If this line is gone later, others are too."""
+    _examined: object = None
+    """The processes whose environments were last searched for files with assertions."""
     log_file = LOG
     shared_folders: tuple[str, ...] = ()
     """Folders such as /tmp that are searched for logs too. None on a host, where other programs write there."""
@@ -171,8 +177,7 @@ class RunningNode:
         """All exits so far. These times, and the following ones, are those of `time.monotonic_ns`."""
         self.log_sizes: list[tuple[int, int]] = [(time.monotonic_ns(), 0)]
         """Some times, each with the size of the log in bytes. They show when a line was written."""
-        self.assertions: list[tuple[str, int, int]] = []
-        """The lines of the Antithesis SDK, each with the earliest and the latest time at which it was written."""
+        self.assertions = AssertionFiles()
         self._running_ns = time.monotonic_ns()
         """When the process was last seen alive."""
         self._read: dict[str, int] = {}
@@ -347,6 +352,12 @@ class RunningNode:
         hidden = await self._hidden_exits(is_dead)
         with contextlib.suppress(NodeProblem):  # the next call tries again
             await self._read_log_files(is_dead)
+        with contextlib.suppress(NodeProblem):
+            if self.takes_controls:
+                if not is_dead and (is_last or self._examined != (self.pid, self._listener.server)):
+                    await self.find_assertion_files()
+                    self._examined = self.pid, self._listener.server
+                await self._read_assertions(is_dead)
         self._record(hidden, "")
         self._record([] if self._has_failed else ended, self._cause)
         self._has_ended |= is_dead
@@ -388,7 +399,7 @@ class RunningNode:
             for link, path in re.findall(
                 r"(?m)^(/proc/\d+/fd/(?![12] )\d+) (/.+)(?<! \(deleted\))$", reply.output
             )
-            if not (path.startswith(spared) or self.log_files.has(path))
+            if not (path.startswith(spared) or self.log_files.has(path) or path in self.assertions.paths)
         }
         if not files:
             return []
@@ -435,7 +446,7 @@ class RunningNode:
 
     async def _hidden_exits(self, is_dead: bool) -> list[tuple[str, str]]:
         """Returns the new exits that `state` does not show, because other processes of the node still run."""
-        files = await self._read_files(EXIT, ENDED, f"{ASSERTIONS}/*")
+        files = await self._read_files(EXIT, ENDED)
         found = [line.split(" ", 1) for line in files.pop(ENDED, ())]
         ended = [(name, f"exit status {status}") for status, name in found]
         # A program may start the database in the background, and then exit with the status 0.
@@ -443,11 +454,41 @@ class RunningNode:
             ended += [] if self._has_failed else [("", f"exit status {status}")]
             self._has_failed = True
         self._read.pop(EXIT, None)  # each launch replaces this file
-        self._note_assertions(line for lines in files.values() for line in lines)
         return ended
 
-    def _note_assertions(self, lines: Iterable[str]) -> None:
-        self.assertions += [(line, self._running_ns, time.monotonic_ns()) for line in lines]
+    @property
+    def _server_pid(self) -> int:
+        return self._listener.server.pid if self._listener.server else self.pid
+
+    async def write_controls(self, wanted: Sequence[tuple[str, str, str]]) -> list[tuple[str, str]]:
+        """Writes lines where the server would, as `write` in agents/logs.py says. Raises NodeProblem."""
+        command = call_agent("write", str(self._server_pid), json.dumps(wanted))
+        return json.loads(await self.remote.check_output(command, LOG_S))
+
+    async def find_assertion_files(self) -> list[str]:
+        """Returns the files for assertions that the processes name now. A start script may have chosen its own."""
+        reply = await self.remote.run(
+            f"{{ {TREE} {''.join(f'tree {pid}; ' for pid in self.pids)} for each in $tree; do "
+            "while read -rd '' line; do [[ $line = ANTITHESIS_* ]] && { [[ $line = *=/* ]] && echo / || "
+            'echo "$(readlink /proc/$each/cwd)"; echo "${line%%$\'\n\'*}"; }; done </proc/$each/environ; done; } 2>/dev/null'
+        )
+        lines = reply.output.splitlines()
+        found = {
+            path for at, line in zip(lines[::2], lines[1::2], strict=False) for path in list_paths([line], at)
+        }
+        self.assertions.paths |= found
+        return sorted(found)
+
+    async def _read_assertions(self, is_dead: bool) -> None:
+        paths = shlex.join(sorted(self.assertions.paths))
+        reply = await self.remote.run(f"stat -Lc '%F %s %.9Y %n' {ASSERTIONS}/* {paths} 2>/dev/null")
+        for version, size, path in re.findall(
+            r"(?m)^regular (?:empty )?file ((\d+) \S+) (.+)$", reply.output
+        ):
+            if version != self.assertions.versions.get(path):
+                content = await self.remote.run(f"head -c {size} {shlex.quote(path)} 2>/dev/null", LOG_S)
+                self.assertions.add_content(path, content.output, self.pid, self._running_ns)
+                self.assertions.versions[path] = version
 
     async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
         """Returns the new lines of the files that match these patterns. Also notes the size of the log."""
@@ -760,6 +801,7 @@ def reason_in(log: str) -> str:
     ('its log ends: starting', 'its log is empty')
     """
     lines = [line.strip() for line in log.splitlines() if line.strip() and not _FRAME.match(line)]
+    lines = [line for line in lines if CONTROL not in line]
     errors = [line for line in lines if _ERROR.search(line)]
     return (
         f"its log says: {errors[-1]}"

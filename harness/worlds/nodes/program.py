@@ -16,6 +16,9 @@ VERSION = "SUNDER_VERSION"
 SDK_OUTPUT = "ANTITHESIS_SDK_LOCAL_OUTPUT"
 """The environment variable that names the file to which the Antithesis SDK writes its assertions."""
 
+SDK_FOLDER = "ANTITHESIS_OUTPUT_DIR"
+"""The environment variable that names the folder in which programs without an SDK append to `sdk.jsonl`."""
+
 LOG = "/var/log/sunder.log"
 """The file with the program's output on every node."""
 
@@ -30,6 +33,9 @@ CODE = "/opt/sunder/code"
 
 FOLDER = "/run/sunder"
 """The folder of the program's configuration files on every node. The program starts there."""
+
+ASSERTIONS = f"{FOLDER}/assertions"
+"""The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
 
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""

@@ -18,8 +18,17 @@ from sunder.harness.core.declaration import DIRECTORY
 from sunder.harness.core.parts import Deployment, Diagnostics, Membership, Releases, Timing
 from sunder.harness.core.transport import build_request
 from sunder.harness.core.world import Unsupported
-from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, ENDED, RunningNode, connection_problem
-from sunder.harness.worlds.nodes.program import FOLDER, HOME, JARS, SDK_OUTPUT, VERSION, Program, Ready
+from sunder.harness.worlds.nodes.node import BEGUN, ENDED, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.program import (
+    ASSERTIONS,
+    FOLDER,
+    HOME,
+    JARS,
+    SDK_OUTPUT,
+    VERSION,
+    Program,
+    Ready,
+)
 from sunder.harness.worlds.nodes.transport import answers_http
 
 if TYPE_CHECKING:

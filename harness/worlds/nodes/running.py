@@ -53,6 +53,7 @@ from sunder.harness.worlds.processes import KILLED_LATE, STOP_S, Processes, rest
 from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
+from sunder.history.controls import record_control
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
@@ -123,12 +124,12 @@ class NodesWorld:
         self._processes = Processes(self._nodes, self.now_ns)
         self._mechanisms: list[Mechanism] = []
         self._order = StartOrder(self._nodes, self._report)
-        self._recorder: Recorder | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._transports = WeakKeyDictionary[NodeTransport, None]()
         self._noticing = asyncio.Lock()
         self._noticed = 0.0
         self._has_looked_last = False
+        self._recorder = Recorder(None, self.now_ns)
         self._taken: dict[str, int] = {}
         """For each node, the number of assertions that `take_output` has returned."""
         self._injections = 0
@@ -158,6 +159,10 @@ class NodesWorld:
     def _watched(self) -> dict[str, RunningNode]:
         return self._nodes | self._others
 
+    def list_watched(self) -> list[RunningNode]:
+        """Returns the nodes and the other services whose exits and logs are judged."""
+        return [*self._watched.values()]
+
     @property
     def services(self) -> Sequence[Service]:
         return self.provider.services
@@ -166,8 +171,13 @@ class NodesWorld:
         self._recorder = recorder
 
     def _report(self, departure: alarms.Departure) -> None:
-        if self._recorder is not None:
-            self._recorder.observe(alarms.DEPARTURE, departure)
+        self._recorder.observe(alarms.DEPARTURE, departure)
+
+    def _start_clock(self) -> None:
+        self._started_ns = time.monotonic_ns()
+        for node in self._watched.values():
+            for sensor in node.controls:
+                record_control(self._recorder, sensor, node.name)
 
     def summary(self) -> Summary:
         addresses = {
@@ -190,7 +200,7 @@ class NodesWorld:
         Call `stop` at the end, even after an error.
         """
         if self._started_ns is not None:  # the nodes were started before the run
-            self._started_ns = time.monotonic_ns()
+            self._start_clock()
             return
         addresses = await self.provider.prepare()
         if self._clients is not None:
@@ -242,7 +252,7 @@ class NodesWorld:
             node.start_order = self._order
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
-        self._started_ns = time.monotonic_ns()
+        self._start_clock()
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         return select_mechanisms(families)
@@ -383,7 +393,10 @@ class NodesWorld:
 
     async def take_output(self, node: str) -> Output:
         running, log = self._watched[node], await self.provider.take_log(node)
-        new, self._taken[node] = running.assertions[self._taken.get(node, 0) :], len(running.assertions)
+        new, self._taken[node] = (
+            running.assertions.lines[self._taken.get(node, 0) :],
+            len(running.assertions.lines),
+        )
         return Output(log.decode(errors="replace") + running.log_files.take_text(), assertions=new)
 
     def output(self, node: str) -> Output:
@@ -402,12 +415,19 @@ class NodesWorld:
         files, problem = running.log_files.outputs(zero_ns), running.log_files.problem
         if running.log_files.diverted and not (log or files or problem):
             problem = lost_at(f"a {running.log_files.diverted} from which no line arrived")
+        if running.has_control_in_log and alarms.CONTROL.encode() not in log:
+            problem = (
+                "it has lost its first lines. Let programs append to their output: use >>/dev/stderr, not >"
+            )
         return Output(
             b"\n".join(log.splitlines()).decode(errors="replace"),
             times,
             [
                 (line, earliest_ns - zero_ns, at_ns - zero_ns)
-                for line, earliest_ns, at_ns in running.assertions
+                for line, earliest_ns, at_ns in (
+                    *running.assertions.lines,
+                    *running.assertions.unfinished.values(),
+                )
             ],
             self.provider.unread.get(node, problem if path.exists() else "it was not copied from the node"),
             files,

@@ -59,6 +59,7 @@ class RealWorld(World):
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
         from sunder.harness.worlds.nodes.collection import Collection
         from sunder.harness.worlds.nodes.forked_clients import fork_clients
+        from sunder.harness.worlds.nodes.log_controls import prove_logs
         from sunder.harness.worlds.nodes.programs import Programs
 
         test, database = cluster.test, cluster.database
@@ -67,6 +68,7 @@ class RealWorld(World):
         async def begin(nodes: Mapping[str, RunningNode]) -> None:
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
+            await prove_logs(test, world)
 
         collects = bool(Diagnostics.of(database).collect) and folder is not None
         folder = folder or scratch.until_exit("run")

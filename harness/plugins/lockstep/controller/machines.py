@@ -32,9 +32,9 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.nodes.mechanism import Mechanism
-from sunder.harness.worlds.nodes.node import ASSERTIONS, NotReady, RunningNode, connection_problem
+from sunder.harness.worlds.nodes.node import NotReady, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.observer import PROBE, look_at_process
-from sunder.harness.worlds.nodes.program import FOLDER, Program
+from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState

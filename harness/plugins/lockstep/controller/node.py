@@ -23,10 +23,12 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.world import Callers, Output, Reply, State, Written
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
+from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
+from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.listener import Listener, Server
-from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles
-from sunder.harness.worlds.nodes.node import ASSERTIONS, BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
-from sunder.harness.worlds.nodes.program import FOLDER, SDK_OUTPUT, VERSION, Program
+from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles, lost_at
+from sunder.harness.worlds.nodes.node import BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
+from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
 from sunder.harness.worlds.processes import Signal
 
@@ -117,6 +119,8 @@ class SimulatedNode(RunningNode):
         super().__init__(name, address, _Shell(name, blueprint.command), program)
         self.blueprint, self._has_data = blueprint, has_data
         self.log_files = _LogFiles(self.remote)
+        self._asserted: dict[str, bytearray] = {}
+        """All that was ever written to each file with assertions."""
         self.job = -1
         """The supervisor's number for the last launch."""
         self._version = ""
@@ -324,7 +328,34 @@ class SimulatedNode(RunningNode):
         )
 
     async def _read_log_files(self, is_dead: bool) -> None:
-        """Does nothing, because the supervisor sees each write."""
+        """Only looks where the standard error leads, because the supervisor sees each write."""
+        is_needed = self._listener.server and not (is_dead or self.program.logs)
+        if is_needed and ask("find_stream", self.name, self._server_pid, "2") == os.devnull:
+            self.log_files.problem = lost_at(os.devnull)
+
+    async def write_controls(self, wanted: Sequence[tuple[str, str, str]]) -> list[tuple[str, str]]:
+        def write(kind: str, place: str, line: str) -> tuple[str, str]:
+            if not ask("has_process", self.name, self._server_pid):
+                return place, UNREACHABLE
+            try:
+                return ask("write_control", self.name, self._server_pid, kind, place, line), WRITTEN
+            except OSError as problem:
+                return "nowhere" if kind == "stream" else place, str(problem.strerror).lower()
+
+        return [write(*each) for each in wanted]
+
+    async def find_assertion_files(self) -> list[str]:
+        return sorted({path for each in ask("list_environments", self.name) for path in list_paths(*each)})
+
+    async def _read_assertions(self, is_dead: bool) -> None:
+        """The supervisor keeps each write, so nothing is lost when a file is emptied."""
+        new = ask("take_assertions", self.name)
+        for path, piece in new:
+            self._asserted.setdefault(path, bytearray()).extend(piece)
+        for path in dict(new):
+            self.assertions.add_content(
+                path, self._asserted[path].decode(errors="replace"), self.pid, self._running_ns
+            )
 
     async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
         status = ask("read_status", self.job)

@@ -23,6 +23,7 @@ from sunder.harness.common.wallclock import TRUE, Deviation
 from sunder.harness.plugins.lockstep.protocol import CLIENTS, CONTROLLER, Command, Machine
 from sunder.harness.plugins.lockstep.supervisor import linux
 from sunder.harness.plugins.lockstep.supervisor.clock import BEGIN_NS
+from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor
 from sunder.harness.plugins.lockstep.supervisor.disk import Disk
 from sunder.harness.plugins.lockstep.supervisor.kernel import Kernel
 from sunder.harness.plugins.lockstep.supervisor.output import Pieces
@@ -205,6 +206,50 @@ class Control:
             new += pieces[self._taken[id(pieces)] :]
             self._taken[id(pieces)] = len(pieces)
         return b"".join(piece for _, piece in new)
+
+    def take_assertions(self, name: str) -> list[tuple[str, bytes]]:
+        return self._kernel.outputs.assertions.pop(self._nodes[name], [])
+
+    def list_environments(self, name: str) -> list[tuple[list[str], str]]:
+        """Returns the variables for the Antithesis SDK and the working directory of each process of a node's program."""
+        found: list[tuple[list[str], str]] = []
+        for each in list_program(self._nodes[name]):
+            with suppress(OSError):
+                variables = Path(f"/proc/{each.pid}/environ").read_text(errors="replace").split("\0")
+                found.append(
+                    (
+                        [v for v in variables if v.startswith("ANTITHESIS_")],
+                        os.readlink(f"/proc/{each.pid}/cwd"),
+                    )
+                )
+        return found
+
+    def find_stream(self, name: str, pid: int, number: str) -> str:
+        """Returns where a descriptor of a process leads, or "". The numbers of pipes differ from run to run, and are left out."""
+        for each in self._nodes[name].processes:
+            if each.local_id == pid:
+                with suppress(OSError):
+                    return os.readlink(f"/proc/{each.pid}/fd/{number}").partition("[")[0]
+        return ""
+
+    def write_control(self, name: str, pid: int, kind: str, place: str, line: str) -> str:
+        """Writes a line to a stream of a process, or to a file. Returns the path at which its readers find it."""
+        node = self._nodes[name]
+        if kind == "stream":
+            process = next(each for each in node.processes if each.local_id == pid)
+            fd = linux.copy_descriptor(process.pidfd, int(place))
+        elif kind == "assertions":  # the SDK may make its file later
+            os.close(linux.open_in_root(node.root, os.path.dirname(place), os.O_PATH))
+            path = self.resolve(name, place)
+            if os.path.dirname(place) == "/dev" or os.path.dirname(path) == "/dev":
+                raise OSError(errno.EINVAL, "it is no file")
+            self._kernel.outputs.expect_assertions(node, path, f"{line}\n".encode())
+            return path
+        else:
+            fd = linux.open_in_root(node.root, place, os.O_PATH)
+        descriptor = Descriptor(fd, self._scheduler)
+        self._kernel.outputs.write_control(node, descriptor, kind, place, f"{line}\n".encode())
+        return descriptor.path.partition("[")[0]
 
     def list_written(self, name: str, with_content: bool) -> list[tuple[str, int, bool, Pieces | None]]:
         """Returns the files that a node has written: the path, the last time, whether it is stderr, and None for data."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -11,6 +12,7 @@ from fnmatch import fnmatchcase
 from sunder.harness.plugins.lockstep.supervisor.descriptors import Descriptor
 from sunder.harness.plugins.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, HEAD_BYTES, is_log
+from sunder.harness.worlds.nodes.program import ASSERTIONS
 
 Pieces = list[tuple[int, bytes]]
 """What was written, each piece with its time."""
@@ -21,6 +23,7 @@ class WrittenFile:
     path: str
     is_log: bool
     is_stderr: bool = False
+    has_assertions: bool = False
     pieces: Pieces = field(default_factory=Pieces)
     """All of a log. Of any other file, only the beginning."""
     size: int = 0
@@ -33,6 +36,9 @@ class Outputs:
         self.named: dict[Node, Sequence[str]] = {}
         """Patterns for the files that are logs for certain."""
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
+        self._for_assertions: set[tuple[Node, str]] = set()
+        self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
+        """The writes of the Antithesis SDK that the controller has not taken yet, each with its file."""
 
     def open_pipe(self, node: Node, pieces: Pieces) -> int:
         """Returns a file descriptor whose bytes are added to `pieces`. What the controller prints is passed on."""
@@ -47,13 +53,42 @@ class Outputs:
         return writer
 
     def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
-        files = self.files.setdefault(thread.node, {})
+        is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
+        self._keep(thread.node, descriptor, content, is_stderr=is_stderr)
+
+    def write_control(
+        self, node: Node, descriptor: Descriptor, kind: str, place: str, content: bytes
+    ) -> None:
+        """Passes a control on like a write of the node. Files stay as they are, because their readers see only writes."""
+        if descriptor.kind != stat.S_IFREG:
+            os.write(descriptor.fd, content)
+            return
+        file = self._find(node, descriptor)
+        file.is_log |= kind == "log"  # its name may be a link
+        self._keep(node, descriptor, content, is_stderr=place == "2")
+
+    def expect_assertions(self, node: Node, path: str, control: bytes) -> None:
+        """Takes all further writes to a path as assertions, beginning with the control."""
+        self._for_assertions.add((node, path))
+        self.assertions.setdefault(node, []).append((path, control))
+
+    def _find(self, node: Node, descriptor: Descriptor) -> WrittenFile:
+        files = self.files.setdefault(node, {})
         if (file := files.get(descriptor.key)) is None:
             path = descriptor.path
-            is_named = any(fnmatchcase(path, each) for each in self.named.get(thread.node, ()))
+            is_named = any(fnmatchcase(path, each) for each in self.named.get(node, ()))
             file = files[descriptor.key] = WrittenFile(path, is_named)
-        if thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program:
+        return file
+
+    def _keep(self, node: Node, descriptor: Descriptor, content: bytes, *, is_stderr: bool) -> None:
+        file = self._find(node, descriptor)
+        if is_stderr:
             file.is_log = file.is_stderr = True
+        if not (file.size or file.is_log):
+            file.has_assertions |= content.startswith(b'{"antithesis_') or file.path.startswith(ASSERTIONS)
+        if file.has_assertions or (node, file.path) in self._for_assertions:
+            self.assertions.setdefault(node, []).append((file.path, content))
+            return
         if file.size < (BYTES_MAX if file.is_log else HEAD_BYTES):
             file.pieces.append((self._scheduler.now_ns, content))
             if not file.is_log:
