@@ -147,3 +147,16 @@ def test_any_kind_of_data_can_cross_a_partition(write: tuple[str, Any], read: tu
     assert not has_crossed("n2"), "it may have passed through n3"
     assert not has_crossed("n2", "n3", writes=2)
     assert not has_crossed("n2", "n3", outcome="fail")
+
+
+@pytest.mark.parametrize(
+    ("begin", "end", "family", "is_healed"),
+    [("stop", "restart", "stop", True), ("custom", "end-custom", "own", False)],
+)
+def test_the_heal_of_another_family_ends_only_a_built_in_fault(
+    begin: str, end: str, family: str, is_healed: bool
+) -> None:
+    about: dict[str, Any] = {"nodes": ["n1"], "verified": True}
+    history = tell(fault(1, begin, family, **about), heal(2, end, "kill", **about), families=(family,))
+    proofs = {each.obligation: each.is_met for each in CHECKERS["faults"]().check(history).proofs}
+    assert proofs[f"heal:{family}"] == is_healed

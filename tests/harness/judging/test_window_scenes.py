@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from sunder.harness.judging.outline import Outline
 from sunder.harness.judging.verdicts import prepare_header
 from sunder.harness.judging.windows import WindowJudge, judge_windows
 from sunder.history.journal import Journal
@@ -58,3 +59,13 @@ def test_an_error_excuses_only_a_stale_read_that_ends_later(tmp_path: Path, at: 
     lines = read("[]", 0)
     lines[at:at] = ["1 invoke get key=k-w1", "1 info get key=k-w1 harness_error=true"]
     assert judge_windows(save(tmp_path, lines + RETIRED, linearizability=True)).decision.verdict == verdict
+
+
+@pytest.mark.parametrize(("between", "weights"), [("nemesis info kill", [2, 1]), ("probe info look", [3, 0])])
+def test_an_operation_of_the_outline_stands_for_none_beyond_a_fault(between: str, weights: list[int]) -> None:
+    history = parse("\n".join([*read("[]", 0) * 2, between, *read("[]", 0)]))
+    outline = Outline(history.header)
+    outline.add_operations(history.client[:2])
+    outline.add_harness_event(history.event(4))
+    outline.add_operations(history.client[2:])
+    assert [outline.excerpt().weigh(op) for op in history.client[::2]] == weights
