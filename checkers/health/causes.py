@@ -7,6 +7,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import accumulate
 
 from sunder.checkers.health import formation, maintenance
@@ -14,7 +15,7 @@ from sunder.checkers.health.expected import nodes_hit
 from sunder.checkers.health.faults import HEAL_OF, description, family_of
 from sunder.checkers.observations import list_exits
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import CLIENT_KILLED, MAINTENANCE, SETTLE
+from sunder.history.op import CLIENT_KILLED, MAINTENANCE, NO_CONNECTION, SETTLE
 
 AFTERMATH_NS = 10_000_000_000
 """After a heal, nodes may need this long for elections and new connections. A round that has settled has no aftermath."""
@@ -22,8 +23,18 @@ AFTERMATH_NS = 10_000_000_000
 EXIT = "exit"
 """Stands for the family if a node has exited by itself. The checker `crashes` judges that."""
 
-_REFUSED = re.compile(r"connection ?refused|ECONNREFUSED", re.IGNORECASE)
-_OF_DISK = re.compile(r"no space left|ENOSPC|input/output error|\bEIO\b|corrupt|checksum", re.IGNORECASE)
+_REFUSED = re.compile(rf"({NO_CONNECTION}.*)?(connection ?refused|ECONNREFUSED)", re.IGNORECASE)
+"""Matches the start of an error if the client itself was refused. A node may also pass on that another one refuses."""
+
+_OF_DISK = re.compile(
+    r"no space left|ENOSPC|input/output error|\bEIO\b|corrupt"
+    r"|(bad|wrong|invalid) (checksum|crc)|(checksum|crc)\w* (mismatch|error|fail)",
+    re.IGNORECASE,
+)
+_OF_BUG = re.compile(
+    r"null ?pointer|nil pointer|IndexOutOfBounds|ClassCast|ConcurrentModification|function_clause|assertion failed",
+    re.IGNORECASE,
+)
 
 SPARE_DISKS = (
     "partition",
@@ -74,6 +85,8 @@ class Causes:
 
     def explain(self, op: Operation, client: int, error: str, since_ns: int) -> str:
         """Returns the family of a fault since this time that can have caused the error, or ""."""
+        if _OF_BUG.search(error):
+            return ""
         found = self.list_between(since_ns, op.end_ns if op.complete else NEVER)
         if _OF_DISK.search(error):  # damage outlasts its heal, and other nodes pass the error on
             found = (each for each in self.list_between(0, op.end_ns) if each.family not in SPARE_DISKS)
@@ -86,7 +99,7 @@ class Causes:
                 # A node closes its port only if it is hit itself, or if it has lost its majority.
                 hit.update(cause.nodes)
                 is_spared = op.node not in hit and 2 * len(hit) < len(self._header.serving)
-                if not (self._refuses_alone and is_spared and op.node and _REFUSED.search(error)):
+                if not (self._refuses_alone and is_spared and op.node and _REFUSED.match(error)):
                     return cause.family
         return ""
 
@@ -97,6 +110,12 @@ class Causes:
         if cause.clients is not None:
             return client in cause.clients
         return op.node in cause.nodes or not self._refuses_alone
+
+
+@lru_cache(maxsize=1024)
+def names_defect(error: str) -> bool:
+    """Whether an error speaks of a damaged disk or of a bug. It needs a cause even if the operation had no effect."""
+    return bool(_OF_DISK.search(error) or _OF_BUG.search(error))
 
 
 def _list_faults(history: History) -> list[Cause]:

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from sunder.checkers.health.causes import Causes
+from sunder.checkers.health.causes import Causes, names_defect
 from sunder.checkers.health.outages import kind_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
@@ -31,9 +31,13 @@ READS = (*PLAIN_READS, "balances", "txn that only reads")
 """These operations end as `fail` even if they get no answer."""
 
 _CONFLICT = re.compile(
-    r"serializ|conflict|contention|deadlock|abort|roll(ed )?back|retry|\block", re.IGNORECASE
+    r"serializ|conflict|contention|deadlock|abort|roll(ed )?back|retry|another transaction|\block",
+    re.IGNORECASE,
 )
 """Matches the errors with which databases end a transaction because of another one."""
+
+_ROLE = re.compile(r"read.?only|standby|replica|follower|leader|primary|master|moved|redirect", re.IGNORECASE)
+"""Matches the errors with which a node refuses writes by design."""
 
 ADVICE = {
     CLIENT_EXITED: "Let the client answer with an error, and pass on whatever the database returns",
@@ -154,6 +158,7 @@ def _is_conflict(op: Operation) -> bool:
 def _book(history: History) -> Iterator[tuple[Operation, str]]:
     """Yields each failed operation with its account."""
     causes = Causes(history)
+    served = {(op.node, op.f) for op in history.client if op.type == "ok"}
     served_ns: dict[tuple[Process, str], int] = {}
     """For each client and kind of operation, when the last success began."""
     for op in history.client:
@@ -166,13 +171,16 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             continue
         elif is_fault_of_client(op):
             yield op, OPEN
-        elif _is_judged(op, kind) or not isinstance(
-            client, int
-        ):  # sunder repeats its own reads, and judges the outcome
+        elif not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
+            yield op, JUDGED
+        elif names_defect(error := error_of(op)):
+            yield op, causes.explain(op, client, error, 0) or OPEN
+        elif _is_judged(op, kind):
             yield op, JUDGED
         elif _is_conflict(op):
             yield op, CONFLICT
-        else:
-            since_ns = served_ns.get((client, kind))
-            cause = causes.explain(op, client, error_of(op), since_ns or 0)
-            yield op, cause or (UNSERVED if since_ns is None else OPEN)
+        elif cause := causes.explain(op, client, error, served_ns.get((client, kind), 0)):
+            yield op, cause
+        else:  # a node may still be starting, or may have a role
+            may_refuse = (op.node, op.f) in served or op.type == "fail" or _ROLE.search(error)
+            yield op, UNSERVED if may_refuse and (client, kind) not in served_ns else OPEN

@@ -9,8 +9,6 @@ from case_folders import copy_case, select_obligations
 import sunder
 from sunder.harness.config.registry import DATABASES
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("world", [pytest.param("docker", marks=pytest.mark.docker), "lockstep"])
@@ -128,12 +126,14 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     return run_shop
 
 
+@pytest.mark.slow
 def test_errors_that_serial_orders_give_are_valid_and_calls_with_earlier_answers_are_sent(run: Any) -> None:
     result = run("none")
     assert result.verdict == "valid", result.message
     assert "it needs an earlier answer" not in str([op.value for op in result.history.client])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "verdict", "reason"),
     [
@@ -150,6 +150,7 @@ def test_a_defect_is_named_also_without_the_database(run: Any, bug: str, verdict
     assert sunder.check(result.history).message == result.message
 
 
+@pytest.mark.slow
 def test_the_proposed_file_accepts_errors_and_the_run_folder_keeps_a_copy(run: Any, tmp_path: Path) -> None:
     first = run("busy", runs=tmp_path / "runs")
     assert first.verdict == "unknown" and "try again" in first.message
@@ -159,6 +160,7 @@ def test_the_proposed_file_accepts_errors_and_the_run_folder_keeps_a_copy(run: A
     assert next(second.folder.rglob("accepted.yaml*")).read_text() == proposed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "verdict"), [("", "unknown"), ("equality", "valid"), ("rank", "invalid"), ("exact", "invalid")]
 )
@@ -171,6 +173,7 @@ def test_the_user_decides_whether_the_ids_of_a_sequence_are_ordered(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "advice"), [("put.id has the rule rank:", "without a reason"), ("put.id: rank", "cannot read")]
 )

@@ -83,7 +83,7 @@ def test_the_named_field_is_judged_for_each_key(read: int, verdict: str) -> None
     assert sunder.check(history, value_field="data").verdict == verdict
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize(("change", "said"), [({"value": []}, MISFIT), ({"stale": True}, ":stale")])
 def test_the_last_answer_of_a_large_file_counts_too(
     change: dict[str, Any], said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -298,9 +298,9 @@ class DriverConnection:
             answer = await self._run(getattr(client, method), *arguments, **keywords)
         except (Definite, Indefinite):
             raise
-        except _NoAnswer:
+        except _NoAnswer as silence:
             self.close()
-            limit = TimeoutError(f"no answer in {self._kind.timeout_seconds:g} s")
+            limit = TimeoutError(str(silence))
             raise Indefinite(describe(limit)) from limit
         except client.definite as problem:
             if isinstance(problem, ConnectionError):
@@ -423,7 +423,8 @@ class DriverConnection:
             except BaseException as problem:
                 self.close()
                 if isinstance(problem, Exception):
-                    raise Definite(f"{NO_CONNECTION}: {describe(problem)}") from problem
+                    why = problem if isinstance(problem, _NoAnswer) else describe(problem)
+                    raise Definite(f"{NO_CONNECTION}: {why}") from problem
                 raise
         return self._client
 
@@ -450,7 +451,7 @@ class DriverConnection:
                 return await called
         except TimeoutError:
             if limit.expired():
-                raise _NoAnswer from None
+                raise _NoAnswer(f"no answer in {self._kind.timeout_seconds:g} s") from None
             raise
 
 

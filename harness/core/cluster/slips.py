@@ -17,7 +17,14 @@ SLIPS = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 WITHOUT_DATA = ("open", "close", "leader", "write", "delete", "add", "enqueue", "release")
 """The answers of these methods hold no data. Checkers allow both outcomes of such an operation, so nothing is hidden."""
 
-OF_NO_ANSWER = (": ''", ": b''", "index out of range", "not enough values to unpack", "closed file")
+OF_NO_ANSWER = (
+    ": ''",
+    ": b''",
+    "index out of range",
+    "not enough values to unpack",
+    "closed file",
+    "end of data",
+)
 """Parsers say this if a connection has ended before the answer."""
 
 
@@ -31,6 +38,8 @@ def describe_slip(problem: BaseException, client: type[Client], method: str) -> 
         return str(problem)
     if not isinstance(problem, SLIPS) or method in WITHOUT_DATA or _is_cut_off(problem):
         return ""
+    if isinstance(problem, UnicodeDecodeError):  # wherever it is raised, the bytes came from the database
+        return f"{describe(problem)}; {UNREADABLE}"
     last, step = None, problem.__traceback__
     while step is not None and step.tb_frame.f_globals.get("__package__") != "json":
         last, step = step, step.tb_next

@@ -501,7 +501,7 @@ def _is_logged_panic(line: str, text: str) -> bool:
     """Whether a logger reports a panic in a field, or as an error whose message `text` begins with this word."""
     fields = _fields(line)
     if any(isinstance(fields.get(name), str) and fields[name] for name in ("panic", "panic.payload")):
-        return True
+        return str(fields.get("level")).lower() not in ("trace", "debug", "info")  # these may print a setting
     return not (fields or _CALM.match(line)) and bool(_LOGGED_PANIC.match(text))
 
 

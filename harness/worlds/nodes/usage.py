@@ -39,7 +39,7 @@ if (( largest * 100 < sum * 95 )); then for each in ${!sizes[@]}; do
     (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] + BASH_REMATCH[3] - ${sizes[$each]} ))
 done; fi
 (( sum )) && echo memory $sum; (( files )) && echo files $files
-read -r own device < <(stat -c '%%b %%d' %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skx %(directory)s)
+read -r own device < <(stat -c '%%b %%d' %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skxL %(directory)s)
 while read -r links place inode blocks; do
   [[ $links = 0 && $place = $device && -z ${gone[$inode]} ]] && gone[$inode]=1 && (( deleted += blocks ))
 done < <(timeout -s KILL %(seconds)d stat -L -c '%%h %%d %%i %%b' "${open[@]}")

@@ -309,6 +309,7 @@ def test_both_reports_of_erlang_are_one_alarm(wrap: Callable[[str], str]) -> Non
         ("state " * 300 + "assertion failed: size > 0", "assertion"),
         ("Boom\n   at Db.Apply() in /src/Db.cs:line 7\n   at Db.Run() in /src/Db.cs:line 9", "stack"),
         ('{"level":"info","msg":"options","panic":false}', ""),
+        ('{"level":"info","msg":"options","panic":"abort"}', ""),
         ("INFO a.go:7 ready\nINFO a.go:8 leading\nINFO a.go:9 no panic occurred", ""),
     ],
 )

@@ -36,7 +36,7 @@ from sunder.harness.worlds.nodes.pool.pool import open_pool
 from sunder.history.alarms import Processes
 from sunder.history.journal import read_journal
 from sunder.nemeses.schedule import Schedule, TimedOp
-from sunder.workloads import WORKLOADS
+from sunder.workloads import WORKLOADS, markers
 
 CALLS_MAX = 3_000
 """After this many calls, the server becomes slow. This keeps the histories short on fast machines."""
@@ -290,7 +290,11 @@ def list_outcomes(result: sunder.Result) -> set[tuple[int, str, str, str | None]
     done = [op for op in events if op.type != "invoke"]
     assert len(done) * 2 == len(events)
     possible = {op.value for op in done if op.f == "put" and op.type != "fail"}
-    assert {value for f, value, pid, _ in server.calls if f == "write" and pid != os.getpid()} <= possible
+    assert {
+        value
+        for f, value, pid, _ in server.calls
+        if f == "write" and value < markers.FIRST and pid != os.getpid()
+    } <= possible
     return {(int(op.process) % 4, op.f, op.type, op.error) for op in done}
 
 
@@ -313,9 +317,8 @@ class Dying(Register):
 @pytest.mark.slow
 def test_a_process_that_dies_is_replaced() -> None:
     result = run(Dying, time_seconds=2)
-    assert {each[1:] for each in list_outcomes(result)} >= {
-        ("put", "info", "the process of the client has died")
-    }
+    assert {each[1:] for each in list_outcomes(result)} >= {("put", "info", "the client has exited")}
+    assert any(each.name == "errors" and each.status == "open" for each in result.obligations)
     assert any(op.process not in range(4) for op in of_clients(result))
 
 

@@ -41,7 +41,7 @@ from sunder.harness.worlds.nodes.pool import messages
 from sunder.harness.worlds.nodes.pool.messages import Abandon, Job, Routes
 from sunder.harness.worlds.nodes.pool.placement import find_obstacle, suits_pool
 from sunder.history.generator import MS, NEVER, SECOND, Ask, Context, Generator, Pending, Step, any_of, bit
-from sunder.history.op import NO_CONNECTION, SHARED_PROCESS, Op
+from sunder.history.op import CLIENT_EXITED, NO_CONNECTION, SHARED_PROCESS, Op
 from sunder.workloads import BUILT_IN_WORKLOADS
 from sunder.workloads.several import parts_of
 
@@ -77,7 +77,7 @@ class _Worker:
     """The latest routes that it has got. None until it has started."""
     has_ended: bool = False
     abandoned_ns: int = NEVER
-    reason: str = "the process of the client has died"
+    reason: str = CLIENT_EXITED
     """The error of its open operation, if it ends."""
     heard_ns: int = 0
     """When the pool last read one of its events. Its current call began before that."""
