@@ -121,4 +121,5 @@ class Tiny(sunder.Database):
     image = IMAGE
     data = "/data"
     timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
+    checks = sunder.Checks(waived={"formation": "the nodes share nothing"})
     tolerance = sunder.Tolerance(survives=("wipe", "rollback"))

@@ -62,6 +62,7 @@ def test_files_that_nodes_write_as_they_stop_are_collected(tmp_path: Path, tag: 
         image = tag
         port = 8000
         timing = sunder.Timing(formation_seconds=0.1, last_read_seconds=0.1)
+        checks = sunder.Checks(waived={"formation": "the nodes share nothing"})
         diagnostics = sunder.Diagnostics(collect=("/tmp/cover", "/tmp/core.*", "/nowhere"))
 
         def command(self, node: object, nodes: object) -> list[str]:
