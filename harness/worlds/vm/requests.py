@@ -143,10 +143,11 @@ def _prepare_content(settings: Settings) -> tuple[Content, bytes]:
     # The images have other names in the machine, which could change the choice of the roles.
     roles = tuple(f"{name}={role}" for name, role in world.choose_roles(system).items())
     decisive = ("system", "options", "workload", "world", "nodes", "spares", "compose", "concurrency", "keys")
+    of_controls = ("waive", "alarm_lines")
     chosen = Settings(
         nemesis=tuple(sorted(settings.nemesis)),
         roles=roles or None,
-        **{name: getattr(settings, name) for name in decisive},
+        **{name: getattr(settings, name) for name in (*decisive, *of_controls)},
     )
     start = Start(
         settings=chosen,
