@@ -89,7 +89,8 @@ def _cover_columns(history: History) -> dict[str, Scope]:
     table, found = history.columns, dict[str, Scope]()
     for code, f in enumerate(table.fs):
         if count := int((rows := (table.f == code) & (table.kind == OK)).sum()):
-            nodes = sorted(table.nodes[at] for at in {*table.node[rows].tolist()} if at >= 0)
+            used: set[int] = {*table.node[rows].tolist()}
+            nodes = sorted(name for at, name in enumerate(table.nodes) if at in used)
             from_ns, to_ns = int(table.asked_ns[rows].min()), int(table.answered_ns[rows].max())
             found[f] = Scope(count, "operations", tuple(nodes), from_ns, to_ns)
     return found

@@ -181,7 +181,7 @@ def _mark(method: Callable[..., Any], operation: Operation) -> Any:
         case None:
             return method
         case "api":
-            hints = {
+            hints: dict[str, Any] = {
                 name: earlier(given.earlier, of=given.of) if isinstance(given, Earlier) else given
                 for name, given in operation.values.items()
             }

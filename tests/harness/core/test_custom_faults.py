@@ -80,7 +80,7 @@ class Small(sunder.Database):
     packages = ("python3",)
     port = 8000
     timing = sunder.Timing(formation_seconds=0.2)  # the nodes share nothing, so waiting is useless
-    checks = sunder.Checks(waived={"formation": "the nodes share nothing"})
+    checks = sunder.Checks(waived={{"formation": "the nodes share nothing"}})
     backups = SmallBackups()
     restores = sunder.option("whether `restore` does anything", True)
     old_backups = sunder.option("each backup contains only the first data", False)

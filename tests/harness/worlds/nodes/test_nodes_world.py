@@ -77,6 +77,7 @@ def test_the_previous_signal_handlers_are_restored_after_a_run() -> None:
 class FakeNode:
     """A node that only says what the test has set."""
 
+    controls = ()
     has_left = lacks_faults = False
 
     def __init__(self, name: str) -> None:
@@ -120,6 +121,8 @@ class FakeNode:
 
 
 class FakeNodes(Nowhere):
+    controls = ()
+
     async def watch_others(self) -> dict[str, FakeNode]:
         return {}
 
