@@ -121,8 +121,6 @@ class FakeNode:
 
 
 class FakeNodes(Nowhere):
-    controls = ()
-
     async def watch_others(self) -> dict[str, FakeNode]:
         return {}
 
