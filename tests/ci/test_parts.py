@@ -37,6 +37,7 @@ def test_every_test_belongs_to_a_part_and_every_part_has_tests(tmp_path: Path) -
     with_tests = {
         str(file.relative_to(ROOT))
         for file in TESTS.rglob("*.py")
+        if not file.is_relative_to(TESTS / "cases" / "inputs")  # other tests run these
         if re.search(r"^(async )?def test_", file.read_text("utf-8"), re.MULTILINE)
     }
     assert with_tests - {test.partition("::")[0] for test in parts} == set(), (
