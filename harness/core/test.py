@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol, cast
 
@@ -168,7 +169,9 @@ class Test:
         """The families that the world and the database must support. A power loss at a point also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ())]
         if self.script:
-            written += self.script.plan(self.all_nodes, Draws(self.seed))
+            # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
+            with suppress(UsageError):
+                written += self.script.plan(self.all_nodes, Draws(self.seed))
         cuts_power = any(isinstance(each.fault, PowerLossAtPoint) for each in written)
         moves = any(isinstance(each.fault, Restart) and each.fault.new_address for each in written)
         return tuple(dict.fromkeys([*self.families, *["power"] * cuts_power, *["new-address"] * moves]))
