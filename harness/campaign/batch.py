@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import io
 import shutil
+import socket
 import tarfile
+import tempfile
 import threading
 import time
 import zipfile
@@ -31,7 +33,7 @@ from sunder.harness.results.environment import Build
 from sunder.harness.results.recording import correct_reports, create_folder
 
 FOLDER_BYTES_MAX = 64 << 20
-"""The maximum size of a packed run folder. A larger folder is not sent back. Instead, the result says how to get it."""
+"""The maximum size of a packed run folder. A larger folder stays on its machine, and the result says where."""
 
 RUN = "run"
 """The name of the run's folder in an archive for `replay`."""
@@ -142,20 +144,21 @@ def _end(worker: Worker) -> None:
 
 
 def pack_folder(answer: FinishedJob) -> FinishedJob:
-    """Packs the run folder of an answer into an archive, and deletes the folder."""
+    """Moves the run folder of an answer into its archive."""
     if (folder := answer.result.folder) is None:
         return answer
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
         for file in sorted(folder.rglob("*")):
             archive.write(file, file.relative_to(folder))
-    shutil.rmtree(folder)
     if (size := content.tell()) > FOLDER_BYTES_MAX:
+        kept = shutil.move(folder, tempfile.mkdtemp(prefix="kept-sunder-run-"))
         why = (
             f"The run folder was not copied to this machine: its archive has {size / 2**20:.1f} MiB, and the limit is"
-            f" {FOLDER_BYTES_MAX >> 20} MiB. To get the folder, run the seed again on this machine."
+            f" {FOLDER_BYTES_MAX >> 20} MiB. It is on {socket.gethostname()}, in {kept}"
         )
         return answer.change_result(path=None, error=answer.result.error or why)
+    shutil.rmtree(folder)
     return msgspec.structs.replace(answer, archive=content.getvalue())
 
 

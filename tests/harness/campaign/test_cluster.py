@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -84,7 +85,9 @@ def test_a_folder_that_is_too_large_to_send_is_mentioned_in_the_outcome(
     monkeypatch.setattr(batch, "FOLDER_BYTES_MAX", 100)
     (answer,) = answers(7)
     assert (answer.verdict, answer.result.path, answer.archive) == (Valid.INVALID, None, b"")
-    assert "run the seed again on this machine" in answer.result.error
+    kept = Path(answer.result.error.rpartition(", in ")[2])
+    assert (kept / "history.jsonl.gz").exists()
+    shutil.rmtree(kept.parent)
 
 
 @pytest.mark.usefixtures("processes")
