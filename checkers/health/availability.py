@@ -188,8 +188,9 @@ def _explain_little_load(
     by_chance = _struck_too_late(history) or _too_little(
         by_phase, {} if is_in_rounds else during, faults=bool(windows) and not is_in_rounds
     )
+    late = "after the heal" if history.header.families or windows else "at the end"
     suspicious = (
-        next((f"{_of(seen, f)} succeeded after the heal" for f, seen in after.items() if not seen["ok"]), "")
+        next((f"{_of(seen, f)} succeeded {late}" for f, seen in after.items() if not seen["ok"]), "")
         or (_never_works(history) if is_in_rounds else "")
         or _stopped_working(history)
         or _unread(history, served)

@@ -50,6 +50,8 @@ SPARE_DISKS = (
 )
 """The families that leave every file intact."""
 
+ENDS_NODES = ("kill", "stop", "power", "new-address", "wipe", "rollback")
+
 
 @dataclass
 class Cause:
@@ -61,6 +63,8 @@ class Cause:
     end_ns: int = NEVER
     clients: list[int] | None = None
     """The clients whose processes it hits, if it is such a fault."""
+    healed_ns: int = NEVER
+    """When the heal of its last node began."""
 
 
 class Causes:
@@ -72,8 +76,8 @@ class Causes:
         self._begins = [each.begin_ns for each in self._all]
         self._latest_ends = [*accumulate((each.end_ns for each in self._all), max)]
         # A failover may restart a standby, and a driver that finds its nodes may report the error of another node.
-        is_direct = history.header.simulated or formation.connections_of(history).direct
-        self._refuses_alone = is_direct and formation.has_equal_nodes(history)
+        self._is_direct = history.header.simulated or formation.connections_of(history).direct
+        self._refuses_alone = self._is_direct and formation.has_equal_nodes(history)
 
     def list_between(self, first_ns: int, last_ns: int) -> Iterator[Cause]:
         """Yields the causes that overlap this time, the latest first."""
@@ -103,6 +107,16 @@ class Causes:
                     return cause.family
         return ""
 
+    def explain_by_death(self, op: Operation) -> str:
+        """Returns the family of a fault that had ended the operation's node, so that it cannot have answered, or ""."""
+        standing = (each for each in self.list_between(op.end_ns, op.end_ns) if op.end_ns < each.healed_ns)
+        deadly = (each for each in standing if each.family in ENDS_NODES and op.node in each.nodes)
+        return next((each.family for each in deadly if self._is_direct), "")
+
+    def is_calm(self, op: Operation) -> bool:
+        """Whether no fault stood during an operation. An aftermath does not count."""
+        return all(each.healed_ns < op.invoke.time for each in self.list_between(op.invoke.time, op.end_ns))
+
     def _hinders(self, cause: Cause, op: Operation, client: int, error: str) -> bool:
         """Whether a fault on clients can hit this operation. Their locks and open transactions also hold up others."""
         if op.f not in ("get", "put", "delete") and CLIENT_KILLED not in error:
@@ -128,7 +142,7 @@ def _list_faults(history: History) -> list[Cause]:
             continue
         if op.f == SETTLE:
             for cause in found[round_at:]:
-                cause.end_ns = end_ns
+                cause.end_ns, cause.healed_ns = end_ns, min(cause.healed_ns, op.invoke.time)
             round_at, unhealed = len(found), []
         elif not op.invoke.meta.get("heal"):
             nodes = nodes_hit(op, history.header.nodes)
@@ -141,7 +155,8 @@ def _list_faults(history: History) -> list[Cause]:
             for fault, cause, left in unhealed:
                 if HEAL_OF[fault.f] == op.f and (fault.f != "custom" or cause.family == family_of(op)):
                     left.difference_update(about.get("nodes") or cause.nodes)
-                    cause.end_ns = NEVER if left else end_ns + AFTERMATH_NS
+                    if not left:
+                        cause.end_ns, cause.healed_ns = end_ns + AFTERMATH_NS, op.invoke.time
             unhealed = [each for each in unhealed if each[2]]
     return found
 

@@ -5,7 +5,8 @@ A failed read shows nothing, so it can hide any wrong answer. The obligation `er
 * Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
 * Explained: a fault that can cause this error on this node has struck since the client's last success (causes.py). Or
   other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
-* Open: everything else. No fault explains a client that exits, or that cannot read an answer.
+  Or the user knows the error.
+* Open: everything else. No fault explains a client that exits, or that cannot read the answer of a running node.
 """
 
 import re
@@ -23,7 +24,7 @@ from sunder.history.op import CLIENT_EXITED, GARBLED, NO_CONNECTION, UNCHANGED, 
 
 OBLIGATION = "errors"
 
-JUDGED, OPEN, UNSERVED, CONFLICT = "judged", "open", "not yet served", "conflict"
+JUDGED, OPEN, UNSERVED, CONFLICT, KNOWN = "judged", "open", "not yet served", "conflict", "known"
 """The accounts besides those of the families of faults."""
 
 PLAIN_READS = ("get", "read", "poll", "watch")
@@ -100,7 +101,7 @@ class Ledger:
         op, count = self.first[entry], self.counts[entry]
         advice = next(
             (text for sign, text in ADVICE.items() if sign in entry.error),
-            f"Read the logs of that time. If the database may fail without a fault, add --waive {OBLIGATION}",
+            "Read the logs of that time. If a correct database may give this error, name it with --known-error",
         )
         return mark_unmet(
             OBLIGATION,
@@ -121,6 +122,19 @@ def generalize(error: str) -> str:
     'no key # at #'
     """
     return re.sub(r"\b(?=\w*\d)\w+", "#", error)
+
+
+def is_too_general(words: str) -> bool:
+    """Whether a known error would excuse errors of any kind.
+
+    >>> [is_too_general(each) for each in ("Error: ", "e", "could not read", "429")]
+    [True, True, True, False]
+    """
+    return len(words.strip()) < 3 or words.lower() in " ".join(("error: exception: failed", *ADVICE))
+
+
+def is_known(header: Header, op: Operation) -> bool:
+    return any(words in error_of(op) for words in header.known_errors or ())
 
 
 def identify_client(header: Header, process: Process) -> Process:
@@ -169,8 +183,10 @@ def _book(history: History) -> Iterator[tuple[Operation, str]]:
             served_ns[client, kind] = op.invoke.time
         elif not history.weigh(op):
             continue
-        elif is_fault_of_client(op):
-            yield op, OPEN
+        elif is_known(history.header, op):
+            yield op, KNOWN
+        elif is_fault_of_client(op):  # a parser may stumble over the end of its connection
+            yield op, (UNREADABLE in error_of(op) and causes.explain_by_death(op)) or OPEN
         elif not isinstance(client, int):  # sunder repeats its own reads, and judges the outcome
             yield op, JUDGED
         elif names_defect(error := error_of(op)):

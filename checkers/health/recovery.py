@@ -21,6 +21,9 @@ from sunder.history.op import SETTLE
 NEED_OPERATOR = ("wipe", "rollback", "rot", "fsync", "disk-full", "membership", "backup")
 """After faults of these families, a correct node may refuse to serve until someone repairs it."""
 
+UNCONDITIONAL = ("get", "put", "delete")
+"""No content of a key is a reason to refuse these operations."""
+
 ATTEMPTS_MIN = 5
 SECONDS_MIN = 5.0
 
@@ -31,29 +34,33 @@ def find_lasting_failures(history: History) -> list[Anomaly]:
     faults = [op for op in steps if not op.invoke.meta.get("heal")]
     if "final" not in history.phases or history.select_observations("absent"):
         return []
-    if not faults or any(family_of(op) in NEED_OPERATOR for op in faults):
+    if any(family_of(op) in NEED_OPERATOR for op in faults):
         return []
     return [
-        *_find_failing_kinds(history, faults, max(op.end_ns for op in steps)),
-        *_find_decline(history, faults[-1]),
+        *_find_failing_kinds(history, faults, max((op.end_ns for op in steps), default=0)),
+        *_find_decline(history, faults),
     ][:1]
 
 
+def _list_kinds(history: History, op: Operation) -> list[str]:
+    """Returns what an operation stands for: its kind, and its kind on its key. An excerpt has too few of each key."""
+    if op.parent is not None or op.f in ("acquire", "release"):  # a client may never have released its lock
+        return []
+    if op.f in UNCONDITIONAL and op.key is not None and not history.is_excerpt:
+        return [op.f, f"{op.f} of {op.key}"]
+    return [kind_of(op) if op.f == "txn" else op.f]
+
+
 def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: int) -> Iterator[Anomaly]:
-    """Finds the kinds of operation that no node has served since the last heal."""
+    """Finds the kinds of operation that no node has served since the last heal, for all keys or for one."""
     served: dict[str, Operation] = {}
     failed: dict[str, list[Operation]] = {}
     for op in history.client:
-        kind = kind_of(op) if op.f == "txn" else op.f
-        if op.parent is not None or op.f in (
-            "acquire",
-            "release",
-        ):  # a client may never have released its lock
-            continue
-        if op.type == "ok" or is_answer(op) or is_fault_of_client(op):
-            served[kind], failed[kind] = op, []
-        elif kind in served:
-            failed[kind].append(op)
+        for kind in _list_kinds(history, op):
+            if op.type == "ok" or is_answer(op) or is_fault_of_client(op):
+                served[kind], failed[kind] = op, []
+            elif kind in served:
+                failed[kind].append(op)
     # After a failover, a node that no client has asked may be the only one that serves.
     asked = {*history.header.serving}
     for kind, since in failed.items():
@@ -64,13 +71,13 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
             continue
         last = served[kind]
         if (seconds := (late[-1].end_ns - max(healed_ns, last.end_ns)) / 1e9) >= _find_patience(history):
-            fault = next((op for op in reversed(faults) if op.invoke.time <= since[0].end_ns), faults[0])
+            earlier = [op for op in faults if op.invoke.time <= since[0].end_ns]
             text = (
                 f"no {kind} succeeded after {last.end_ns / 1e9:.1f} s, although clients tried for {seconds:.0f} s "
                 f"without any fault ({error_of(late[-1])})"
             )
             yield _describe(
-                text, [(last, "the last one that was served"), (late[-1], "the last attempt")], fault
+                text, [(last, "the last one that was served"), (late[-1], "the last attempt")], earlier
             )
 
 
@@ -81,7 +88,7 @@ def _find_patience(history: History) -> float:
     return float("inf")
 
 
-def _find_decline(history: History, fault: Operation) -> Iterator[Anomaly]:
+def _find_decline(history: History, faults: list[Operation]) -> Iterator[Anomaly]:
     """Compares the markers of the end with those before the faults. This also finds a single node that serves nothing."""
     looks = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
@@ -89,12 +96,12 @@ def _find_decline(history: History, fault: Operation) -> Iterator[Anomaly]:
         # Where nodes have roles, a former leader may stay out by design.
         is_certain = not after.saw or not (before.standbys or before.read_only)
         if after.waited_seconds and is_certain and (decline := after.decline(before)):
-            text = f"{decline} for {after.waited_seconds:g} s, although this worked before the faults"
-            yield _describe(text, [(looks[0], before.summary()), (looks[-1], decline)], fault)
+            text = f"{decline} for {after.waited_seconds:g} s, although this worked at the start"
+            yield _describe(text, [(looks[0], before.summary()), (looks[-1], decline)], faults)
 
 
-def _describe(text: str, steps: list[Step], fault: Operation) -> Anomaly:
-    context = [(fault, "the last fault before that")]
+def _describe(text: str, steps: list[Step], faults: list[Operation]) -> Anomaly:
+    context = [(fault, "the last fault before that") for fault in faults[-1:]]
     return anomaly(
         "never-recovered", None, f"Never recovered: {text}", steps, context=context, obligation="availability"
     )

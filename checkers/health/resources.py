@@ -8,6 +8,7 @@ is a value near its minimum, so garbage that waits for a collection does not cou
 all the way, and at the end at least half as fast as at the beginning.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, pairwise
@@ -16,6 +17,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
+from sunder.checkers.health.causes import Causes
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -243,11 +245,25 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
                 name,
                 f"only {each.ok} operations succeeded through {node}, and {slow}: raise --time or --rate",
             )
+    for node, count in _count_slow_failures(history, limit_ns).items():
+        if count > (1 - QUANTILE) * (total := timeline.tally([node]).total):
+            slow = f"failed after more than {text(limit_ns)}, while no fault was active"
+            return mark_unmet(name, f"{count:,} of {total:,} operations through {node or 'any node'} {slow}")
     top = max(percentiles, key=percentiles.__getitem__)
     scope = Scope.of_answers(history).counting(timeline.tally().ok, "operations")
     return mark_met(
         name, f"the highest 99th percentile is {text(percentiles[top])}, through {top or 'any node'}", scope
     )
+
+
+def _count_slow_failures(history: History, limit_ns: int) -> Counter[str | None]:
+    """Counts them for each node. Otherwise, a node could meet the limit by never answering its slow requests."""
+    counts, causes = Counter[str | None](), Causes(history)
+    for op in history.client if history.header.keeps_books else ():
+        is_failure = op.type != "ok" and op.complete is not None and op.parent is None
+        if is_failure and isinstance(op.process, int) and _took_ns(op) > limit_ns and causes.is_calm(op):
+            counts[op.node] += history.weigh(op)
+    return counts
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:

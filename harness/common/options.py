@@ -17,6 +17,7 @@ from sunder.history.durations import duration_seconds
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
+Phrase = NewType("Phrase", str)
 Pattern = NewType("Pattern", str)
 """A regular expression."""
 
@@ -286,7 +287,7 @@ def _text(value: Any) -> str:
 def _patterns(value: Any) -> tuple[str, ...] | None:
     several = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
     if not all(isinstance(each, str) and each for each in several):
-        raise ValueError("write a regular expression in quotes, or a list of them")
+        raise ValueError("write a text in quotes, or a list of them")
     return tuple(map(str, several)) or None
 
 
@@ -372,6 +373,7 @@ FORMS: dict[Any, Form] = {
     str: Form(_text, metavar="NAME"),
     tuple[str, ...]: Form(_names, lambda names: list(names) or "none", "NAMES"),
     tuple[Pattern, ...]: Form(_patterns, list, "REGEX", is_repeated=True),
+    tuple[Phrase, ...]: Form(_patterns, list, "TEXT", is_repeated=True),
     tuple[int, ...]: Form(_integers, list, "COUNTS"),
     tuple[tuple[str, str | int | float | bool], ...]: Form(_pairs, dict),
     tuple[tuple[float, int], ...]: Form(

@@ -10,7 +10,7 @@ import msgspec
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.options import Option, Pattern
+from sunder.harness.common.options import Option, Pattern, Phrase
 from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
@@ -91,6 +91,7 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
         alarm_lines=settings.alarm_lines or (),
         known_lines=settings.known_lines or (),
+        known_errors=settings.known_errors or (),
         waive=settings.waive or (),
         nemesis_interval_seconds=settings.nemesis_interval_seconds,
         seed=secrets.randbits(31) if settings.seed is None else settings.seed,
@@ -123,6 +124,7 @@ def make_settings(test: Test) -> Settings:
         checkers=test.checker_names or None,
         alarm_lines=tuple(map(Pattern, test.alarm_lines)) or None,
         known_lines=tuple(map(Pattern, test.known_lines)) or None,
+        known_errors=tuple(map(Phrase, test.known_errors)) or None,
         waive=tuple(test.waive) or None,
         nemesis_interval_seconds=test.nemesis_interval_seconds
         or Timing.of(test.database).nemesis_interval_seconds,

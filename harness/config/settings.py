@@ -4,7 +4,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.harness.common.options import Help, Option, Pattern
+from sunder.harness.common.options import Help, Option, Pattern, Phrase
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 
@@ -190,6 +190,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     known_lines: Annotated[
         tuple[Pattern, ...] | None,
         Help("an alarm in a log that shall not count; may be repeated", name="known-line", by_file=True),
+    ] = None
+    known_errors: Annotated[
+        tuple[Phrase, ...] | None,
+        Help(
+            "words of an error that clients may get without a fault; may be repeated",
+            name="known-error",
+            by_file=True,
+        ),
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()

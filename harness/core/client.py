@@ -92,6 +92,8 @@ class Client:
     """Regular expressions for log lines that fail the test, as in `sunder.Diagnostics`."""
     known_lines: ClassVar[tuple[str, ...]] = ()
     """Regular expressions for single alarms that are known, as in `sunder.Diagnostics`."""
+    known_errors: ClassVar[tuple[str, ...]] = ()
+    """Words of errors that a correct database gives without a fault, such as `("too many requests",)`."""
     workloads: ClassVar[tuple[str, ...]] = ()
     """The names of the workloads that the client can run, the default first. By default, they follow from its methods."""
     system: ClassVar[str] = ""

@@ -297,6 +297,7 @@ def _make_header(test: Test, nodes: tuple[str, ...], supports: dict[str, Support
         mechanisms={family: support.mechanism for family, support in supports.items()},
         config=dict(test.config),
         keeps_books=True,
+        known_errors=(*test.database.client.known_errors, *test.known_errors) or msgspec.UNSET,
         waived=dict(Checks.of(test.database).waived),
     )
     return with_waivers(with_checkers(with_obligations(header), test.checker_names), test.waive)

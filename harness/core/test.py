@@ -70,6 +70,8 @@ class Test:
     """Regular expressions for log lines that fail the test, as in `sunder.Diagnostics`."""
     known_lines: Sequence[str] = ()
     """Regular expressions for single alarms that are known, as in `sunder.Diagnostics`."""
+    known_errors: Sequence[str] = ()
+    """Words of errors that clients may get without a fault, as in `sunder.Client`."""
 
     time_seconds: float = 60.0
     """How long clients send operations and faults strike. The checks between rounds, and a slow machine, add to this."""
@@ -126,7 +128,7 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
-        for name in ("faults", "checkers", "waive", "reseed", "alarm_lines", "known_lines"):
+        for name in ("faults", "checkers", "waive", "reseed", "alarm_lines", "known_lines", "known_errors"):
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
         for name in ("database", "world", "workload", "faults", "checkers"):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from sunder.checkers.health.errors import is_too_general
 from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
@@ -57,6 +58,8 @@ def _of_class(test: Test) -> Iterator[str]:
     """Yields the mistakes in the class of the database."""
     database, name = test.database, test.database.name
     yield from Declared.of(test).problems()
+    for words in filter(is_too_general, (*database.client.known_errors, *test.known_errors)):
+        yield f"the known error {words!r} would excuse unrelated errors: add words that only this error has"
     if problem := guarantees.problem_of_exits(database):
         yield problem
     for kind, names, known in (

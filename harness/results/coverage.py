@@ -6,7 +6,7 @@ from contextlib import suppress
 from textwrap import shorten
 from typing import Any
 
-from sunder.checkers.health.errors import JUDGED, OPEN
+from sunder.checkers.health.errors import JUDGED, KNOWN, OPEN
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Verdict, readable
@@ -75,9 +75,10 @@ def describe_errors(verdicts: Sequence[Verdict], *, is_brief: bool) -> str:
         errors[shorten(error, ERROR_MAX, placeholder=" ...") if is_brief else f"{each['f']}: {error}"] += (
             each["count"]
         )
-    explained = sums.total() - sums[JUDGED] - sums[OPEN]
+    explained = sums.total() - sums[JUDGED] - sums[KNOWN] - sums[OPEN]
+    known = f"{sums[KNOWN]:,} known, " if sums[KNOWN] else ""
     frequent = "; ".join(f"{error} ({count:,})" for error, count in errors.most_common(2))
-    return f"{sums[JUDGED]:,} judged, {explained:,} explained, {sums[OPEN]:,} open; most often: {frequent}"
+    return f"{sums[JUDGED]:,} judged, {explained:,} explained, {known}{sums[OPEN]:,} open; most often: {frequent}"
 
 
 def _faults(history: History) -> str:

@@ -32,6 +32,16 @@ def test_a_correct_database_has_every_failed_operation_explained_and_every_proof
 
 
 @pytest.mark.slow
+def test_a_known_error_needs_no_fault_but_still_counts_against_the_latency(tmp_path: Path) -> None:
+    options = "--option defect=hangs-sometimes --time 20s --nemesis none --latency-max 100ms"
+    result = simulate(tmp_path, f"{options} --known-error 'no answer in'")
+    assert "explained (known: " in select_obligations(result, "met")["errors"]
+    assert "failed after more than 100 ms" in select_obligations(result, "open")["limit:latency"]
+    refused = copy_case(tmp_path).sunder("run --known-error Error")
+    assert refused.returncode == exits.USAGE and "would excuse unrelated" in refused.stderr
+
+
+@pytest.mark.slow
 def test_a_client_that_raises_at_a_missing_value_is_shown(tmp_path: Path) -> None:
     case = copy_case(tmp_path, "client-raises-at-missing-value")
     ended = case.sunder(

@@ -12,7 +12,12 @@ from sunder.history.history import History
 from sunder.history.op import CLIENT_EXITED, CLIENT_KILLED, UNCHANGED, UNREADABLE, Header, Op
 
 NODES = ("n1", "n2", "n3")
-HEADER = Header(nodes=NODES, keeps_books=True, config={"concurrency": 3, "recovery_time": "10s"})
+HEADER = Header(
+    nodes=NODES,
+    keeps_books=True,
+    known_errors=("too many",),
+    config={"concurrency": 3, "recovery_time": "10s"},
+)
 FORMED = {"writer": "n1", "saw": NODES}
 REFUSED = "no connection: ConnectionRefusedError"
 
@@ -98,6 +103,14 @@ SCENES = {
     ),
     "no fault makes a client exit": ("open", [KILL, ask(2, CLIENT_EXITED, "put")]),
     "no fault makes an answer unreadable": ("open", [KILL, ask(2, f"TypeError; {UNREADABLE}")]),
+    "a dead node has not answered": ("kill", [KILL, ask(2, UNREADABLE, client=2)]),
+    "a paused node may have answered": (
+        "open",
+        [fault(1, "pause", nodes=["n3"]), ask(2, UNREADABLE, client=2)],
+    ),
+    "a restarted node has answered": ("open", [KILL, RESTART, ask(3, UNREADABLE, client=2)]),
+    "a settled node has answered": ("open", [KILL, SETTLE, ask(3, UNREADABLE, client=2)]),
+    "the user knows the error": ("known", [ask(1, "429 too many requests")]),
     "a kill of a node kills no client": ("open", [KILL, ask(2, CLIENT_KILLED)]),
     "the client was killed": (
         "client",
@@ -161,7 +174,16 @@ FINAL = [Op("nemesis", "info", "phase", value="final")]
 ZOMBIE = {"writer": "n1", "saw": ["n1", "n2"], "silent": {"n3": "timeout"}}
 LATE = [pair(at, "late-1", "put", "fail", error="no such row", node="n1") for at in range(7, 30)]
 
+STUCK_KEY = [
+    pair(at, 0, "put", "fail" if at > 2 and key == "k0" else "ok", key=key, error="held", node=NODES[at % 3])
+    for at in range(2, 14)
+    for key in ("k0", "k1")
+]
+
 ENDINGS = {
+    "one key takes no write again": (True, [KILL, RESTART, *STUCK_KEY, FINAL]),
+    "the key is free at last": (False, [KILL, RESTART, *STUCK_KEY, pair(15, 0, "put", key="k0"), FINAL]),
+    "writes stop without a fault": (True, [*refuse(12), FINAL]),
     "writes fail for the whole recovery": (True, [KILL, RESTART, *refuse(12), FINAL]),
     "the recovery had time left": (False, [KILL, RESTART, *refuse(11), FINAL]),
     "a write succeeds at last": (False, [KILL, RESTART, *refuse(20), ask(21, f="put"), FINAL]),

@@ -410,7 +410,7 @@ def _examine(
         ),
         "conditions": (
             effects.list_untested_conditions(),
-            "The database may ignore the condition",
+            "This is a bug, unless the API does not make the write depend on it",
             f"each of {len(effects.conditions)} conditions was both met and refused, and no boolean of a write was constant",
         ),
     }
