@@ -243,17 +243,16 @@ class _Log:
         for number in range(known.first + 1, known.end):
             text = _unwrap_line(self._lines[number])[0]
             is_alarm = self._kind(text) or _GO_ALARM.search(text) or _is_fatal(self._lines[number])
-            if is_alarm and text not in known.text:
+            if is_alarm and not known.text.endswith(text):
                 return number
         return known.end
 
     def find_declared(self, reports: Sequence[_Report]) -> Iterator[_Report]:
         """Yields the lines that the user has declared as alarms, unless one of these reports begins there."""
-        patterns = [*map(re.compile, self._declared.alarms)]
         taken = {each.first for each in reports if each.kind not in ("exception", "disk")}
-        for number, written in enumerate(self._lines if patterns else ()):
+        for number, written in enumerate(self._lines if self._declared.alarms else ()):
             forms = (_COLOR.sub("", written), *_unwrap_line(written))
-            if number not in taken and any(each.search(form) for each in patterns for form in forms):
+            if number not in taken and self._declared.forbids(*forms):
                 kind = "known" if self._declared.knows(*forms[:2]) else "declared"
                 yield _Report(kind, forms[1] or forms[0], [*forms[1:]], number, number + 1)
 
@@ -290,7 +289,7 @@ class _Log:
     def _report(self, first: int, unused: int) -> _Report | None:
         """Returns the report that has this line, if any. It begins no earlier than the line `unused`."""
         parts = _unwrap_line(self._lines[first])
-        if any(map(erlang.HEADING.search, parts)):
+        if any(map(erlang.HEADING.search, parts)) and not _is_fatal(self._lines[first]):
             return self._find_death(first)
         text = next(filter(self._kind, parts), "")
         kind = self._kind(text)
@@ -500,7 +499,8 @@ def _is_mention(line: str, text: str, lines: list[str]) -> bool:
 def _is_logged_panic(line: str, text: str) -> bool:
     """Whether a logger reports a panic in a field, or as an error whose message `text` begins with this word."""
     fields = _fields(line)
-    if any(isinstance(fields.get(name), str) and fields[name] for name in ("panic", "panic.payload")):
+    values = (fields.get(name) for name in ("panic", "panic.payload"))
+    if any(isinstance(each, str) and each not in ("", "false", "no", "off", "none") for each in values):
         return str(fields.get("level")).lower() not in ("trace", "debug", "info")  # these may print a setting
     return not (fields or _CALM.match(line)) and bool(_LOGGED_PANIC.match(text))
 
@@ -539,6 +539,7 @@ def _continues(lines: list[str], text: str, kind: Alarm | Remark | None, has_fra
 
 
 _LEVELS = ("level", "lvl", "severity", "log.level", "@level", "L")
+_MILDER_LEVEL = re.compile(r"\b(?:trace|debug|info|notice|warn(?:ing)?|err(?:or)?)\b", re.IGNORECASE)
 _FIELDS = ("msg", "message", "@message", "MESSAGE", "M", "log", "panic", "panic.payload", "error", "err")
 _TRACES = ("stacktrace", "stack", "stack_trace", "exception", "exc_info", "traceback", "trace", "backtrace")
 
@@ -550,7 +551,7 @@ def _fields(line: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         return {}
     inner = fields.get("fields")  # Rust's `tracing` puts the message there
-    return fields | cast("dict[str, Any]", inner) if isinstance(inner, dict) else fields
+    return cast("dict[str, Any]", inner) | fields if isinstance(inner, dict) else fields
 
 
 def _is_fatal(line: str) -> bool:
@@ -559,7 +560,8 @@ def _is_fatal(line: str) -> bool:
     # For PostgreSQL, FATAL ends only one session.
     is_of_session = fields.get("error_severity") == "FATAL"
     levels = {str(fields.get(name)).lower() for name in _LEVELS}
-    return bool(levels & {"panic", "dpanic", "fatal"}) and not is_of_session
+    is_quoted = _MILDER_LEVEL.search(line.partition('{"')[0])  # as when a driver logs the error of its server
+    return bool(levels & {"panic", "dpanic", "fatal"}) and not (is_of_session or is_quoted)
 
 
 def _unwrap_line(line: str) -> list[str]:

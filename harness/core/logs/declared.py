@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sunder.harness.core.parts import Diagnostics
 
@@ -24,13 +24,14 @@ _COMMON = (
     "Segmentation fault",
     "Traceback (most recent call last):",
     "not true: ",
+    "[2026-01-02T03:04:05.678Z] 0x… (at a.go:9, a.rs:9, a.c:9, a.cc:9, a.py:9, a.erl:9, A.java:9)",
     "a process died of function_clause badarg badmatch case_clause",
 )
 """The words that unrelated alarms share. A known line that matches them would excuse all these alarms."""
 
 
 class Declared(NamedTuple):
-    """Regular expressions, each of which may match anywhere in a line."""
+    """Regular expressions in the syntax of RE2, each of which may match anywhere in a line."""
 
     alarms: Sequence[str] = ()
     known: Sequence[str] = ()
@@ -45,20 +46,41 @@ class Declared(NamedTuple):
         )
 
     def knows(self, *texts: str) -> bool:
-        return any(re.search(pattern, text) for pattern in self.known for text in texts)
+        return _match(self.known, texts)
+
+    def forbids(self, *texts: str) -> bool:
+        return _match(self.alarms, texts)
 
     def problems(self) -> Iterator[str]:
         """Yields the user's mistakes."""
         for pattern in (*self.alarms, *self.known):
             try:
-                matches_all = re.search(pattern, "")
-            except (re.error, TypeError) as problem:
+                matches_all = _match([pattern], [""])
+            except (ValueError, TypeError) as problem:
                 yield f"the log line {pattern!r} is no regular expression ({problem}): put \\ before each of ( [ * + ?"
                 continue
             if matches_all:
                 yield f"the pattern {pattern!r} matches every log line: add words of the line that you mean"
-            elif pattern in self.known and any(re.search(pattern, each) for each in _COMMON):
+            elif pattern in self.known and _match([pattern], _COMMON):
                 yield f"the known line {pattern!r} would excuse unrelated alarms: add words that only this line has"
 
 
 NOTHING = Declared()
+
+
+def _match(patterns: Sequence[str], texts: Sequence[str]) -> bool:
+    return any(_compile(each).search(text.encode(errors="replace")) for each in patterns for text in texts)
+
+
+@lru_cache(maxsize=256)
+def _compile(pattern: str) -> Any:
+    """A pattern may come from a stranger's run folder. RE2 needs linear time, while `re` may never end."""
+    import re2  # pyright: ignore[reportMissingTypeStubs]
+
+    library: Any = re2
+    options = library.Options()
+    options.log_errors = False
+    try:
+        return library.compile(str.encode(pattern), options)
+    except library.error as problem:
+        raise ValueError(problem.args[0].decode(errors="replace")) from None

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 HEADING = re.compile(
     r"\*\* Reason for termination =+|(?:^\s*|, )exception (?:error|exit|throw): "
-    r"|Error in process <[\d.]+>.* with exit value:|\bProcess .* (?:crashed|exited) with reason: "
-    r"|\b(?:GenServer|Task|:gen_statem) .* terminating$|\bProcess .*#PID<.* raised an exception$"
+    r"|Error in process <[\d.]+>.* with exit value:|\bProcess .* neighbours (?:crashed|exited) with reason: "
+    r"|\b(?:GenServer |Task #PID<|:gen_statem ).* terminating$|\bProcess .*#PID<.* raised an exception$"
 )
 """Matches what stands before the reason."""
 

@@ -15,7 +15,17 @@ from sunder.harness.common.errors import NodeProblem
 REQUIRED = ("httptools", "msgspec", "numpy", "uvloop", "xxhash")
 """The packages that the store imports."""
 
-RECORDING = ("click", "docker", "httptools", "msgspec", "paramiko", "pyyaml", "uvloop", "xxhash")
+RECORDING = (
+    "click",
+    "docker",
+    "google-re2",
+    "httptools",
+    "msgspec",
+    "paramiko",
+    "pyyaml",
+    "uvloop",
+    "xxhash",
+)
 """The packages that sunder needs to record a run. Its other dependencies are for judging and reporting."""
 
 PIP = """

@@ -308,6 +308,12 @@ def test_both_reports_of_erlang_are_one_alarm(wrap: Callable[[str], str]) -> Non
         ('[2026/01/02 03:04:05.000 +00:00] [FATAL] [lib.rs:4] ["no term"] [backtrace="0: a"]', "crash"),
         ("state " * 300 + "assertion failed: size > 0", "assertion"),
         ("Boom\n   at Db.Apply() in /src/Db.cs:line 7\n   at Db.Run() in /src/Db.cs:line 9", "stack"),
+        ('{"level":"fatal","msg":"Task compactor failed, terminating"}', "crash"),
+        ("panic: Task 7 lost its log, terminating", "crash"),
+        ('Exception in thread "w" a.B: Process 3 exited with reason: bad', "thread"),
+        ('{"level":"fatal","msg":"no term","fields":{"level":3}}', "crash"),
+        ('WARN query failed {"severity":"FATAL","message":"the system is starting up"}', ""),
+        ('{"level":"warn","msg":"options","panic":"false"}', ""),
         ('{"level":"info","msg":"options","panic":false}', ""),
         ('{"level":"info","msg":"options","panic":"abort"}', ""),
         ("INFO a.go:7 ready\nINFO a.go:8 leading\nINFO a.go:9 no panic occurred", ""),
@@ -317,7 +323,7 @@ def test_a_death_or_a_panic_is_found_behind_a_logger(text: str, kind: str) -> No
     assert " ".join(each.kind for each in scan(text)) == kind
 
 
-@pytest.mark.parametrize("other", ["assertion failed: size > 0", "Segmentation fault", "lost page"])
+@pytest.mark.parametrize("other", ["assertion failed: cache", "Segmentation fault", "lost page"])
 def test_a_known_line_hides_no_alarm_that_follows_it(other: str) -> None:
     text = "assertion failed: cache is warm\n" * (alarms.MATCHES_MAX + 1) + other
     found = alarms.scan(Output(text), declared=Declared(["lost"], ["cache is warm"]))
@@ -326,7 +332,14 @@ def test_a_known_line_hides_no_alarm_that_follows_it(other: str) -> None:
 
 @pytest.mark.parametrize(
     ("pattern", "problem"),
-    [("panic", "unrelated alarms"), (".*", "every log line"), ("f(", "no regular expression")],
+    [
+        ("panic", "unrelated alarms"),
+        (".*", "every log line"),
+        ("f(", "no regular expression"),
+        (r"\d", "unrelated alarms"),
+        ("(.*)*~|Segmentation", "unrelated alarms"),
+        ("a{9999}", "no regular expression"),
+    ],
 )
 def test_a_known_line_must_name_one_line(pattern: str, problem: str) -> None:
     with pytest.raises(UsageError, match=problem):
