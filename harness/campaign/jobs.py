@@ -91,9 +91,9 @@ class FinishedJob(msgspec.Struct, frozen=True, omit_defaults=True):
     situations: dict[str, bool] = {}
     """The situations that should occur at least once in a night, and whether each occurred in this job."""
     proved: tuple[str, ...] = ()
-    """The obligations that a valid job has met."""
+    """The obligations that a valid or invalid job has met."""
     gaps: tuple[str, ...] = ()
-    """The open obligations of an unknown job, if other seeds can prove all of them."""
+    """The open obligations, if other seeds can prove all of them."""
     archive: bytes = b""
     """The run folder as a ZIP archive, if the job ran on another machine."""
 

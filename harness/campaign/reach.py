@@ -53,14 +53,15 @@ def list_situations(asked: Settings, drawn: Settings, result: Result) -> dict[st
 def list_proved(result: Result) -> tuple[str, ...]:
     """Returns the obligations that a job proves for the other jobs of its configuration."""
     met = (each.name for each in result.obligations if each.status == "met")
-    return tuple(met) if result.verdict == "valid" else ()
+    return tuple(met) if result.verdict in ("valid", "invalid") else ()
 
 
 def list_gaps(result: Result) -> tuple[str, ...]:
-    """Returns the open obligations of an unknown job if its seed has merely not tested them. Otherwise, returns none."""
+    """Returns the open obligations of an invalid job, or of an unknown one whose seed has merely not tested them."""
     untested = {(p.obligation, p.text) for verdict in result.checks for p in verdict.proofs if p.is_untested}
     left = {each.name: each.text for each in result.obligations if each.status == "open"}
-    return tuple(left) if result.verdict == "unknown" and left.items() <= untested else ()
+    is_by_chance = result.verdict == "unknown" and left.items() <= untested
+    return tuple(left) if is_by_chance or result.verdict == "invalid" else ()
 
 
 def _write(value: object) -> str:

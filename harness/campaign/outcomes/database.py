@@ -484,18 +484,27 @@ class Outcomes:
         """Maps the labels of configurations to the seed and the message of an unknown job that no others make up for.
 
         Others make up for a job if it has only gaps, and each of them is proved by as many jobs as have missed it.
+        An invalid job counts too if no job proves one of its gaps. Otherwise, a known bug would hide them.
         """
         # With min(), SQLite takes the other columns from the row with the minimum.
         rows = self._ask(
             "WITH missed AS (SELECT *, count(*) OVER (PARTITION BY configuration, obligation) AS times"
-            "   FROM gap WHERE night = ?),"
+            "   FROM gap JOIN job USING (night, configuration, seed) WHERE night = ? AND verdict = 'unknown'),"
             " closed AS (SELECT configuration, seed FROM missed LEFT JOIN proof USING (night, configuration, obligation)"
             "   GROUP BY 1, 2 HAVING min(coalesce(jobs, 0) >= times))"
             " SELECT label, message, min(seed), count(*) FROM job WHERE night = ? AND verdict = 'unknown'"
             " AND mutant IS NULL AND (configuration, seed) NOT IN closed GROUP BY 1",
             *(night.id, night.id),
         )
+        hidden = self._ask(
+            "SELECT label, obligation, min(seed) FROM gap JOIN job USING (night, configuration, seed)"
+            " WHERE night = ? AND verdict = 'invalid' AND mutant IS NULL AND (night, configuration, obligation)"
+            " NOT IN (SELECT night, configuration, obligation FROM proof) GROUP BY 1",
+            night.id,
+        )
         return {
+            label: f"seed {seed}: {name} is open, and no job proves it" for label, name, seed in hidden
+        } | {
             label: f"seed {seed}{and_more(jobs - 1)}: {message.removeprefix('unknown: ')}"
             for label, message, seed, jobs in rows
         }

@@ -134,6 +134,14 @@ def test_other_jobs_prove_only_what_a_seed_has_not_tested(outcomes: Outcomes) ->
     )
 
 
+def test_a_bug_hides_no_obligation_that_no_job_proves(outcomes: Outcomes) -> None:
+    failed = FinishedJob(job(1), Result(verdict=Valid.INVALID, message="a known bug"), gaps=("load",))
+    [reason] = told(outcomes, night(outcomes, "aaa", failed)).undecided.values()
+    assert reason == "seed 1: load is open, and no job proves it"
+    proving = FinishedJob(job(2), good(2).result, proved=("load",))
+    assert not told(outcomes, night(outcomes, "aaa", failed, proving)).undecided
+
+
 def test_only_jobs_that_failed_because_of_the_machine_run_again(outcomes: Outcomes) -> None:
     mended = broken(1, "The harness failed: OSError: [Errno 28] No space left on device")
     of = night(outcomes, "aaa", mended, broken(2, "The worker crashed (exit code 3)."))
