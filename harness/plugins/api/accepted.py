@@ -49,6 +49,12 @@ class Accepted(NamedTuple):
 
 
 def _matches(text: str, pattern: str) -> bool:
+    """
+    >>> _matches("put fails: HTTPError 409 busy", "* fails: HTTPError: 409*")
+    True
+    """
+    method, fails, error = pattern.partition(" fails: ")
+    pattern = method + fails + " ".join(re.findall(r"[\w<>*?-]+", error))  # errors lose their punctuation
     return fnmatchcase(text, pattern.replace("[", "[[]"))
 
 

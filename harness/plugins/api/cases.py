@@ -61,7 +61,10 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
             raise ValueError("a call ends before it begins")
 
 
-_VARIABLE = re.compile(r"((?:^|status|code|http|error)\W{1,3}\d+\b)|\S*(?:<ns>|\d)\S*", re.IGNORECASE)
+_VARIABLE = re.compile(
+    r"((?:^|status|code|http|error)\W{1,3}\d+\b|sqlstate\W{1,3}\w{5}\b|(?-i:\b[A-Z]{3,5}-\d{4,5}\b))|\S*(?:<ns>|\d)\S*",
+    re.IGNORECASE,
+)
 
 
 def name_error(error: Any) -> str:
@@ -69,9 +72,13 @@ def name_error(error: Any) -> str:
 
     >>> name_error("HTTPError: 409, <ns>k0 has revision 17")
     'HTTPError 409 N has revision N'
+    >>> name_error("ORA-00600 (SQLSTATE XX001): the call has ended badly, with the status DATA_LOSS")
+    'ORA-00600 SQLSTATE XX001 the call has ended badly DATA_LOSS'
     """
     text = _VARIABLE.sub(lambda found: found[1] or "N", f" {error}"[:300])
-    return " ".join(re.findall(r"[\w<>-]+", text)[:8])
+    words = re.findall(r"[\w<>-]+", text)
+    codes = [each for each in words[8:] if len(each) > 3 and each.isupper()]
+    return " ".join(words[:8] + codes[:1])
 
 
 def name_failure(call: Call, answer: Answer) -> str:

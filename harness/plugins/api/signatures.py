@@ -62,7 +62,11 @@ def _list_conditions(name: str, method: Any) -> tuple[str, ...]:
 
 
 def _names_condition(name: str) -> bool:
-    return any(word.lower() in CONDITION_WORDS for word in re.findall(r"[A-Z]?[a-z]+", name))
+    """
+    >>> [_names_condition(each) for each in ("CAS", "setNX", "put_if_absent", "CAST")]
+    [True, True, True, False]
+    """
+    return any(word.lower() in CONDITION_WORDS for word in re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+", name))
 
 
 def _is_earlier(hint: Any) -> bool:

@@ -127,6 +127,8 @@ def resolve_paths(words: Sequence[str], folder: Path) -> list[str]:
 def _list_members(hello: Hello) -> dict[str, Any]:
     """Returns the attributes and the methods that a client in Python would have."""
     members = {name: value for name, value in msgspec.structs.asdict(hello).items() if value is not None}
+    if isinstance(hello.accepted, str):  # a program has no class beside which the file could lie
+        members["accepted"] = os.path.abspath(hello.accepted)
     for each in members.pop("operations"):
         operation = Operation(each) if isinstance(each, str) else each
         members[operation.name] = _mark(_make_method(operation), operation)
@@ -185,7 +187,13 @@ def _mark(method: Callable[..., Any], operation: Operation) -> Any:
                 name: earlier(given.earlier, of=given.of) if isinstance(given, Earlier) else given
                 for name, given in operation.values.items()
             }
-            return api_operation(method, reads=operation.reads, concurrent=operation.concurrent, **hints)
+            return api_operation(
+                method,
+                reads=operation.reads,
+                concurrent=operation.concurrent,
+                conditional=operation.conditional,
+                **hints,
+            )
         case "always" | "grows":
             return always(method, grows=operation.use == "grows")
         case "sometimes":

@@ -65,6 +65,7 @@ class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     values: dict[str, list[Any] | Earlier] = {}
     reads: bool = False
     concurrent: bool = True
+    conditional: bool = False
     on: Literal["any", "leader", "follower"] = "any"
 
 
@@ -79,6 +80,8 @@ class Hello(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     system: str | None = None
     options: dict[str, Any] | None = None
     load: dict[str, int] | None = None
+    accepted: str | dict[str, str] | None = None
+    known_errors: tuple[str, ...] | None = None
 
 
 class Answer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -30,6 +30,7 @@ from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core import declaration, smoke_test
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.properties import properties_of
+from sunder.harness.plugins.api.accepted import read_statements
 from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.harness.worlds.client_programs.protocol import Answer, interpret
 from sunder.harness.worlds.containers.engine import RUN_LABEL, new_run
@@ -196,6 +197,13 @@ def test_a_program_declares_properties_maintenance_and_an_api() -> None:
         True,
         7,
     )
+
+
+def test_a_program_accepts_statements_and_marks_conditions() -> None:
+    claim = {"name": "claim", "use": "api", "arguments": ["key"], "conditional": True}
+    client = declare(operations=[claim], accepted={"claim fails: busy": "it sheds load"})
+    assert [each.conditions for each in find_signatures(client)] == [("claim",)]
+    assert read_statements(client) == ("claim fails: busy",)
 
 
 def test_faults_reach_a_program_behind_a_wrapper(tmp_path: Path) -> None:
