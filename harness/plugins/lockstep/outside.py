@@ -68,9 +68,9 @@ def record(
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
-    def save_history() -> None:
-        if folder is not None:
-            _append_rest(exchange / "shared" / messages.RUN / run_files.HISTORY, folder / run_files.HISTORY)
+    def save_history() -> bool:
+        source = exchange / "shared" / messages.RUN / run_files.HISTORY
+        return folder is None or _append_rest(source, folder / run_files.HISTORY)
 
     def hear(event: Event) -> None:
         save_history()
@@ -83,8 +83,8 @@ def record(
         except BaseException:
             save_history()
             raise
+        is_saved = save_history()
         if folder is not None:
-            save_history()
             own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
             shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
             shutil.copy(exchange / protocol.TRACE, folder)
@@ -94,17 +94,19 @@ def record(
         "inputs": inputs.summarize(end)
         | inputs.hash_services({**job.blueprints, protocol.CLIENTS: job.client}),
     }
-    return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment)
+    is_cut = answer.recorded.is_cut or not is_saved
+    return msgspec.structs.replace(answer.recorded, trace=end.trace, environment=environment, is_cut=is_cut)
 
 
-def _append_rest(source: Path, copy: Path) -> None:
-    """Keeps a copy of a growing file up to date, so that an interrupted or killed run has its history."""
+def _append_rest(source: Path, copy: Path) -> bool:
+    """Updates the copy of a growing file, so that a killed run has its history. Returns whether the copy is complete."""
     try:
         with source.open("rb") as old, copy.open("ab") as new:
             old.seek(new.tell())
             shutil.copyfileobj(old, new)
-    except OSError:  # a part must not pass for the whole history, which `Recorded` has too
-        copy.unlink(missing_ok=True)
+    except OSError:
+        return False
+    return True
 
 
 def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
