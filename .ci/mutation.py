@@ -162,6 +162,7 @@ def trace(copy: Copy, test_file: str, code: list[str]) -> object:
         (file, names[file][int(line) - 1], [numbers[test] for test in tests if test in numbers])
         for file in names
         for line, tests in answer["lines"][file].items()
+        if int(line) <= len(names[file])  # a test may run a patched copy under the name of the file
     ]
 
 
