@@ -32,7 +32,8 @@ READS = (*PLAIN_READS, "balances", "txn that only reads")
 """These operations end as `fail` even if they get no answer."""
 
 _CONFLICT = re.compile(
-    r"serializ|conflict|contention|deadlock|abort|roll(ed )?back|retry|another transaction|\block",
+    r"serializ(able|ation.?fail|e access)|conflict|contention|deadlock|another transaction|\block"
+    r"|(transaction|txn).*(abort|roll(ed )?back|retry)|(abort|restart|retry)\w* (the )?transaction|^aborted\b",
     re.IGNORECASE,
 )
 """Matches the errors with which databases end a transaction because of another one."""
@@ -165,7 +166,7 @@ def _is_judged(op: Operation, kind: str) -> bool:
 def _is_conflict(op: Operation) -> bool:
     """Whether other clients are the cause: they hold the lock, or their transactions have won."""
     error = error_of(op)
-    is_named = op.f not in PLAIN_READS and bool(_CONFLICT.search(error))
+    is_named = op.f not in PLAIN_READS and bool(_CONFLICT.search(error[:500]))
     return "connection" not in error.lower() and (is_named or op.f == "acquire")
 
 

@@ -23,6 +23,7 @@ from sunder.checkers.verdict import (
     conclude,
     mark_met,
     mark_unmet,
+    mark_untested,
 )
 from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
 from sunder.history.history import NEVER, History, Operation
@@ -86,11 +87,17 @@ class Scan(NamedTuple):
 def read_scan(history: History) -> Scan:
     """Returns what was found in the logs. Raises Undecidable if the history does not say."""
     scan, matches, looks = None, dict[str, list[Match]](), dict[tuple[str, Match], Operation]()
-    for look in select_records(history, "logs"):
+    counted = {look.index for look in select_records(history, "logs")}
+    first: dict[tuple[object, ...], Operation] = {}
+    for look in history.select_observations("logs"):
         try:
             for node, found in msgspec.convert(look.value, dict[str, list[Match]]).items():
-                matches.setdefault(node, []).extend(found)
-                looks |= {(node, each): look for each in found}
+                for each in found:  # the first record is the witness, so that no later error puts it in doubt
+                    looks[node, each] = first.setdefault((node, each.file, each.kind, each.text), look)
+                if look.index in counted:
+                    matches.setdefault(node, []).extend(found)
+            if look.index not in counted:
+                continue
             scan = Scan(
                 looks,
                 matches,
@@ -149,9 +156,12 @@ class Logs(Checker):
             remarks += excepted
         evidence: dict[str, Any] = {"expected": [*remarks]} if remarks else {}
         proofs += [
-            mark_unmet(f"assertion:{name}", "this `always` was never evaluated, so it has tested nothing")
+            mark_met(f"assertion:{name}", "this `always` was evaluated", Scope(1, "assertions"))
+            if is_evaluated
+            else mark_untested(
+                f"assertion:{name}", "this `always` was never evaluated, so it has tested nothing"
+            )
             for name, is_evaluated in scan.always.items()
-            if not is_evaluated
         ]
         if reached := scan.sometimes | {f"a check of: {name}": has for name, has in scan.always.items()}:
             evidence["never"] = [name for name, happened in reached.items() if not happened]

@@ -70,6 +70,14 @@ def test_an_error_of_sunder_excuses_no_exit_that_was_recorded_before_it() -> Non
     assert judge(tell(*rest, guarantees={"crashes": True})).verdict == "harness-error"
 
 
+def test_an_error_of_sunder_excuses_no_alarm_that_was_recorded_before_it() -> None:
+    found = {"n1": [{"line": 1, "kind": "assertion", "text": "assertion failed: size > 0"}]}
+    early = pair(1, "probe", "logs", value=found, meta={"partial": True})
+    rest = pair(2, 0, "get", "info", meta={"harness_error": True}), observe(9, "logs", found)
+    assert judge(tell(early, *rest, guarantees={"logs": True})).verdict == "invalid"
+    assert judge(tell(*rest, guarantees={"logs": True})).verdict == "harness-error"
+
+
 SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})
 LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
 
