@@ -1,9 +1,15 @@
 """Clients send records to the partitions of a log, and poll them in order. Occasionally, a client switches to other partitions."""
 
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
 from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Operations
+from sunder.workloads.markers import SIGNAL, Signal
 from sunder.workloads.pass_through import (
     PassThrough,
     PassThroughInvoker,
@@ -31,10 +37,19 @@ class _Invoker(PassThroughInvoker):
         done = await self._perform(op, {op.key: 0} if op.meta.get("final") else self._next)
         if done.type == "ok" and not op.meta.get("final"):
             self._next |= {partition: offset + 1 for partition, offset, _ in done.value}
+        if done.type == "ok":
+            return replace(done, value=[each for each in done.value if each[2] != SIGNAL])
         return done
 
 
+class _Log(PassThrough, frozen=True, kw_only=True):
+    def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
+        first = partitions(options)[0]
+        return Signal(self.name, Ask("poll", value={first: 0}), Ask("send", first, SIGNAL))
+
+
 @workload(
+    _Log,
     checkers=("partitioned_log", "availability", "logs"),
     values={"send": int, "poll": None, "assign": list[str]},
     final_f="poll",

@@ -22,6 +22,24 @@ class Marking(msgspec.Struct, frozen=True):
     """Removes from the answer of a read what differs between keys with equal data."""
 
 
+SIGNAL = FIRST + 1
+"""The value that a `Signal` writes."""
+
+
+class Signal(msgspec.Struct, frozen=True):
+    """What a control may do with a workload's own data before the load, where a client need not accept new keys."""
+
+    workload: str
+    read: Ask
+    write: Ask | None = None
+    """Stores SIGNAL, which the workload's invoker then keeps out of the history. None if any write would be judged."""
+
+    @property
+    def marking(self) -> Marking:
+        """The same operations for every key. Without a write, it only reads."""
+        return Marking(self.workload, lambda key, turn: self.write or self.read, lambda key: self.read)
+
+
 def mark_with(workload: str, write: str, read: str, argument: Any = None) -> Marking:
     """Returns the marking whose writes store a number, and whose reads have this argument."""
     return Marking(

@@ -16,7 +16,7 @@ from sunder.history.op import HOLD, Op, Process
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import METHODS, Content, Definite, Indefinite, Operations
 from sunder.workloads.invoker import Invoker
-from sunder.workloads.markers import Marking
+from sunder.workloads.markers import Marking, Signal
 from sunder.workloads.workload import Options, Workload
 
 Keys = Callable[[Options], list[str]]
@@ -144,6 +144,12 @@ class PassThrough(Declared, frozen=True, kw_only=True):
     """A workload whose operations the system performs directly, such as transactions."""
 
     invoker_type: Callable[[Any, Any, Options], Invoker] = PassThroughInvoker
+
+    def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
+        """Offers the final read of the first key, if that changes nothing."""
+        if self.has_model or self.final_f not in self.reads or not (keys := self.keys(options)):
+            return None
+        return Signal(self.name, Ask(self.final_f, keys[0], self.final_value(keys[0], options)))
 
 
 class Fields(TypedDict, total=False):

@@ -1,13 +1,23 @@
 """Clients ask for new ids."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from sunder.history.generator import Ask, Context
-from sunder.workloads.pass_through import workload
+from sunder.workloads.markers import Signal
+from sunder.workloads.pass_through import PassThrough, workload
 from sunder.workloads.workload import Options
 
 KEY = "ids"
 
 
+class _UniqueIds(PassThrough, frozen=True, kw_only=True):
+    def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
+        return Signal(self.name, Ask("generate", KEY))  # ids may have gaps
+
+
 @workload(
+    _UniqueIds,
     checkers=("unique_ids", "availability", "logs"),
     values={"generate": None},
     final_f="generate",

@@ -11,7 +11,7 @@ from sunder.history.generator import Ask, Generator
 from sunder.history.op import Op, Process
 from sunder.workloads.connection import Content
 from sunder.workloads.invoker import Invoker
-from sunder.workloads.markers import Marking
+from sunder.workloads.markers import Marking, Signal
 from sunder.workloads.marks import is_operation
 
 
@@ -161,6 +161,10 @@ class Workload:
     def list_markings(self, client: type) -> Sequence[Marking]:
         """Returns those `markings` that suit this class of clients, the most likely one first."""
         return self.markings
+
+    def make_signal(self, options: Options, guarantees: Mapping[str, Any]) -> Signal | None:
+        """Returns what the controls may do with its own data. By default, they use only `markings`."""
+        return None
 
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
         """Looks in `sunder try` for mistakes that its first operations would not explain. Raises ValueError with advice."""

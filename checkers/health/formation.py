@@ -55,6 +55,8 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether no marker could be written because no node answered."""
     waited_seconds: float = 0
     """How long the harness has tried in vain, if the nodes do less at the end than before the faults."""
+    bypassed: tuple[str, ...] = ()
+    """The nodes whose clients sent the reads of a control to other nodes, as drivers with their own routing do."""
 
     def problem(self) -> str:
         """Says why the cluster has not formed. Returns "" if nothing shows this."""
@@ -126,7 +128,7 @@ class Formation(Checker):
             history,
             self,
             proofs=[proof],
-            not_judged=[weak * proof.text.endswith(ONLY_OPEN), _standbys(history)],
+            not_judged=[weak * proof.text.endswith(ONLY_OPEN), _standbys(history), _bypassed(history)],
         )
 
 
@@ -135,6 +137,14 @@ def _standbys(history: History) -> str:
         with suppress(msgspec.ValidationError):
             if nodes := ", ".join(msgspec.convert(op.value, Formed).standbys):
                 return f"the data of {nodes}, which served no reads"
+    return ""
+
+
+def _bypassed(history: History) -> str:
+    for op in history.select_observations(Formation.name)[:1]:
+        with suppress(msgspec.ValidationError):
+            if nodes := ", ".join(msgspec.convert(op.value, Formed).bypassed):
+                return f"whether reads reach {nodes}, because the driver chooses its nodes itself"
     return ""
 
 

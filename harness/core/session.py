@@ -138,6 +138,7 @@ class Session:
         sampling: list[Any] = []
         try:
             await self.world.start()
+            self.cluster.controls.record(self.recorder)
             self.alarms.has_begun = True
             if not self.test.world.simulated:
                 sampling.append(self.world.spawn(self.alarms.follow(), name="alarms"))

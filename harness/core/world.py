@@ -346,15 +346,6 @@ ON_STRIKE = ContextVar[Callable[[], None]]("on_strike", default=lambda: None)
 """A world may call this during `inject`, as soon as only the proof is left. Further steps can then begin (core/lanes.py)."""
 
 
-class Callers(NamedTuple):
-    """The TCP connections that others have made to a node."""
-
-    accepted: int
-    """The number of all connections so far."""
-    addresses: frozenset[str]
-    """The other machines whose connections are open."""
-
-
 class NodeControl(Protocol):
     """Controls the process of a real node. The methods raise NodeProblem if the node's machine does not answer."""
 
@@ -391,10 +382,6 @@ class NodeControl(Protocol):
 
         If IN_BACKGROUND is set, faults on this node must not wait for the command.
         """
-        ...
-
-    async def list_callers(self) -> Callers | None:
-        """Returns who is connected to the node, or None if this cannot be seen."""
         ...
 
     async def write(self, path: str, content: bytes) -> None: ...

@@ -40,8 +40,6 @@ class Idle:
     async def state(self) -> str:
         return "running"
 
-    async def list_callers(self) -> None: ...
-
     async def software(self, packages: tuple[str, ...]) -> dict[str, str]:
         return {}
 

@@ -19,6 +19,7 @@ from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core import declaration
 from sunder.harness.core.client import Client, Node, has_leader, has_method
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.cluster.controls import prove_clients
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.streams import Streams
@@ -26,6 +27,7 @@ from sunder.harness.core.database import Database
 from sunder.harness.core.parts import Deployment, Releases, Replication
 from sunder.harness.core.test import Test
 from sunder.harness.core.world import NodeControl, RunningWorld, Use
+from sunder.history.controls import Controls
 from sunder.history.op import READER
 from sunder.workloads import find_workload
 from sunder.workloads.connection import Definite, Indefinite
@@ -76,6 +78,7 @@ class Cluster:
         self.software: Mapping[str, str] = {}
         """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
         self.formation = Formation(self)
+        self.controls = Controls()
         self.membership = Members(self)
         self.streams = Streams()
         self.stash: dict[Any, Any] = {}
@@ -114,13 +117,14 @@ class Cluster:
     async def begin(self) -> None:
         """Waits until the cluster has formed, and sets it up. The world calls this when all nodes accept requests.
 
-        Raises NodeProblem if the cluster does not form, or if `set_up` fails.
+        Raises NodeProblem if the cluster does not form, or if `set_up` fails. Raises UsageError if a control fails.
         """
         self._has_begun = True
         watched = self.world.nodes if has_leader(self.client) else ()
         self._watching = [asyncio.create_task(self._watch(name)) for name in watched]
         self.software = await self._find_software()
         await self.formation.begin()
+        await prove_clients(self)
 
     async def _find_software(self) -> Mapping[str, str]:
         database = self.database

@@ -6,7 +6,7 @@ import asyncio
 import math
 import re
 from contextlib import aclosing, closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
@@ -17,10 +17,9 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core import declaration
 from sunder.harness.core.client import describe
-from sunder.harness.core.cluster import controls, sockets
+from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.markers import Marker, list_markings, writers
-from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.parts import Replication, Timing
 from sunder.harness.core.properties import Violated, properties_of
 from sunder.history.op import NO_CONNECTION, Op
@@ -67,8 +66,6 @@ class Formation:
     """What showed before the run that the nodes share their data. None until then, or if clients do not test this."""
     problem: str = ""
     """The reason why the cluster has not formed yet. Empty if the reason is not known."""
-    passed: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
-    """The controls of the clients that have passed, each with its nodes."""
 
     @property
     def database(self) -> Database:
@@ -77,7 +74,7 @@ class Formation:
     async def begin(self) -> None:
         """Waits until the cluster has formed, calls `set_up`, and proves that the nodes share their data.
 
-        Raises NodeProblem if the cluster does not form in time, or if `set_up` fails. Raises UsageError if a control fails.
+        Raises NodeProblem if the cluster does not form in time, or if `set_up` fails.
         """
         database = self.database
         try:
@@ -94,24 +91,8 @@ class Formation:
             ) from None
         if Replication.of(database).read_every_node:
             sockets.begin(self.cluster.nodes)
-            self.first = await self.prove()
-            if "formation" not in (*self.cluster.test.waive, *Checks.of(database).waived):
-                await self._run_controls(self.first)
-
-    async def _run_controls(self, formed: Formed) -> None:
-        cluster = self.cluster
-        # If a client in Python has shown its connections, the nodes need not be asked.
-        if formed.saw and not (sockets.has_seen(cluster.nodes) or cluster.test.world.has_service):
-            reached = await controls.find_reached_nodes(cluster)
-            formed = replace(formed, unreached=tuple(node for node in reached if not reached[node]))
-            self.passed["connections"] = [*reached]
-        elif formed.saw and not cluster.test.world.has_service:
-            self.passed["connections"] = [*cluster.world.nodes]
-        if formed.unreached or formed.missed:
-            raise controls.refuse_set_up(formed.problem())
-        self.passed["replication"] = [*formed.saw] if formed.saw[1:] else []
-        if not formed.unanswered and (node := await controls.pass_value(cluster)):
-            self.passed["clients"] = [node]
+            with self.cluster.controls.timing("replication", asyncio.get_running_loop().time):
+                self.first = await self.prove()
 
     async def has_formed(self) -> bool:
         try:

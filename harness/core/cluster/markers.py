@@ -36,24 +36,28 @@ def list_markings(cluster: Cluster) -> Iterator[Marking]:
         yield IN_REGISTER
 
 
+def make_key(cluster: Cluster) -> str:
+    """Returns a new key. It looks like those of the workloads, because some clients turn `k7` into the number 7."""
+    return f"k{FIRST + next(cluster.marker_numbers)}"
+
+
 class Marker:
     """A new key. Its operations return their completions. Call `close` after them."""
 
     def __init__(self, cluster: Cluster, marking: Marking, use: Use = "hooks", key: str = "") -> None:
         """`use` says where its clients run. With a `key`, they use that of another marker."""
-        # The key looks like those of the workloads, because some clients turn `k7` into the number 7.
-        self.key = key or f"k{FIRST + next(cluster.marker_numbers)}"
+        self.key = key or make_key(cluster)
         self._cluster, self._marking = cluster, marking
         self._use: Use = use
         self._clients: dict[str, DirectClient] = {}
 
     async def write(self, node: str, turn: int = 1) -> Op:
         """Changes the key through a node. `turn` counts the writes of this key from 1."""
-        return await self._perform(node, self._marking.write(self.key, turn))
+        return await self.perform(node, self._marking.write(self.key, turn))
 
     async def read(self, node: str) -> Op:
         """Asks a node for the key. The values of different markers can be compared."""
-        done = await self._perform(node, self._marking.read(self.key))
+        done = await self.perform(node, self._marking.read(self.key))
         return (
             msgspec.structs.replace(done, value=self._marking.show(done.value)) if done.type == "ok" else done
         )
@@ -63,7 +67,7 @@ class Marker:
         while self._clients:
             self._clients.popitem()[1].close()
 
-    async def _perform(self, node: str, ask: Ask) -> Op:
+    async def perform(self, node: str, ask: Ask) -> Op:
         cluster = self._cluster
         if node not in self._clients:
             connect = partial(

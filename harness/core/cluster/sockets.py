@@ -165,11 +165,6 @@ def begin_client() -> None:
     _traffic.places.pop(threading.current_thread(), None)
 
 
-def has_seen(nodes: Iterable[Node]) -> bool:
-    """Whether a client was seen to connect to the database's port."""
-    return not {node.port for node in nodes}.isdisjoint(port for _, port in _seen.copy())
-
-
 def find_unreached_nodes(nodes: Iterable[Node]) -> tuple[str, ...]:
     """Returns the nodes to which no client has connected, although clients were seen to connect to the database's port."""
     nodes = [*nodes]

@@ -8,18 +8,12 @@ import msgspec
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
-from sunder.history.controls import record_control
 
 
 class FormationProof(Participant):
     @classmethod
     def is_needed(cls, session: Session) -> bool:
         return session.cluster.formation.first is not None
-
-    async def set_up(self) -> None:
-        for sensor, nodes in self.session.cluster.formation.passed.items():
-            for node in nodes:
-                record_control(self.session.recorder, sensor, node)
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:

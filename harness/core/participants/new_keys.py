@@ -13,6 +13,7 @@ from sunder.harness.core.participant import Participant
 from sunder.harness.core.parts import Replication
 from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
+from sunder.history.controls import Controls
 from sunder.history.generator import SECOND, Ask, sequence, skip_operations
 from sunder.history.op import READER, SAME_KEYS, Op
 from sunder.workloads.keys import in_generation
@@ -36,6 +37,12 @@ class NewKeyProof(Participant):
         return session.keys.lifetime is not None and Replication.of(session.database).read_every_node
 
     async def set_up(self) -> None:
+        controls = Controls()
+        with controls.timing("new keys", lambda: self.session.world.now_ns() / SECOND):
+            await self._try_keys()
+        controls.record(self.session.recorder)
+
+    async def _try_keys(self) -> None:
         for part in self.session.parts():
             if can_retire(part.workload) and (key := await _find_unusable_key(part)):
                 self.session.keys.fix()

@@ -1,39 +1,49 @@
-"""Finds out who is connected to a real node, from the tables of its kernel. This needs no tool on the node."""
+"""Finds out from a real node's kernel who is connected to it, and how much they have sent."""
 
 import re
-import struct
-from ipaddress import IPv6Address, ip_address
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from sunder.harness.core.world import Callers
 from sunder.harness.worlds.nodes.remote import print_file
 
-PRINT_TABLES = "; echo; ".join(
-    f"{print_file(f'/proc/net/{name}')} 2>/dev/null" for name in ("snmp", "tcp", "tcp6")
-)
+PRINT_TABLES = f"ss -Htni state listening state established && {print_file('/proc/net/snmp')}"
 
-ESTABLISHED, LISTENING, SSH = "01", "0A", "0016"
+SSH = "22"
+
+
+class Callers(NamedTuple):
+    """The TCP connections that others have made to a node."""
+
+    accepted: int
+    """The number of all connections so far."""
+    segments: Mapping[tuple[str, int], int]
+    """For the address and port of each caller on another machine, how many segments with data it has sent."""
 
 
 def read_callers(tables: str) -> Callers | None:
     """Reads what PRINT_TABLES has printed. Returns None if the kernel counts no connections.
 
-    >>> read_callers('''Tcp: ActiveOpens PassiveOpens
-    ... Tcp: 1 7
-    ... 0: 00000000:1F40 00000000:0000 0A
-    ... 1: 0200000A:1F40 0100000A:C001 01
-    ... 2: 0200000A:C002 0300000A:1F40 01''')
-    Callers(accepted=7, addresses=frozenset({'10.0.0.1'}))
+    >>> read_callers('''LISTEN 0 5 *:8000 *:*
+    ... ESTAB 0 0 [::ffff:10.0.0.2]:8000 [::ffff:10.0.0.1]:50001
+    ...      cubic segs_in:5 data_segs_in:3
+    ... ESTAB 0 0 10.0.0.2:8000 10.0.0.1:50002
+    ...      cubic segs_in:2
+    ... ESTAB 0 0 10.0.0.2:50003 10.0.0.3:8000
+    ...      cubic segs_in:9 data_segs_in:8
+    ... Tcp: ActiveOpens PassiveOpens
+    ... Tcp: 1 7''')
+    Callers(accepted=7, segments={('10.0.0.1', 50001): 3, ('10.0.0.1', 50002): 0})
     """
     counters = [line.split() for line in re.findall(r"(?m)^Tcp:.*", tables)]
     accepted = dict(zip(*counters, strict=False)).get("PassiveOpens", "0") if len(counters) == 2 else "0"
-    rows: list[tuple[str, str, str]] = re.findall(r"(?m)^ *\d+: \w+:(\w{4}) (\w+):\w{4} (\w\w)", tables)
-    ports = {port for port, _, state in rows if state == LISTENING} - {SSH}
-    peers = [_read_address(peer) for port, peer, state in rows if state == ESTABLISHED and port in ports]
-    outside = frozenset(each for each in peers if not ip_address(each).is_loopback)
-    return Callers(int(accepted), outside) if int(accepted) else None
-
-
-def _read_address(digits: str) -> str:
-    words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
-    found = ip_address(struct.pack(f"<{len(words)}I", *words))
-    return str(found.ipv4_mapped or found if isinstance(found, IPv6Address) else found)
+    ports = {*re.findall(r"(?m)^LISTEN +\d+ +\d+ +\S+:(\d+)", tables)} - {SSH}
+    rows: list[tuple[str, str, str, str]] = re.findall(
+        r"(?m)^ESTAB +\d+ +\d+ +\S+:(\d+) +\[?(?:::ffff:)?(\S+?)\]?:(\d+) *$(?:\n\s.*data_segs_in:(\d+))?",
+        tables,
+    )
+    segments = {
+        (address, int(port)): int(count or 0)
+        for own, address, port, count in rows
+        if own in ports and not (address.startswith("127.") or address == "::1")
+    }
+    return Callers(int(accepted), segments) if int(accepted) else None

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from sunder.checkers.obligations import waiver_of
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.cluster.cluster import Cluster
 from sunder.harness.core.guarantees import Checks
 from sunder.harness.core.logs.alarms import scan
 from sunder.harness.core.logs.declared import Declared
 from sunder.harness.core.parts import Diagnostics
-from sunder.harness.core.test import Test
 from sunder.harness.worlds.nodes.agents.logs import SPARED, UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.log_files import is_nowhere
 from sunder.harness.worlds.nodes.node import RunningNode
@@ -46,8 +46,9 @@ class _Control(NamedTuple):
     outcome: str
 
 
-async def prove_logs(test: Test, world: NodesWorld) -> None:
-    """Sets `controls` of each node. Raises UsageError if a control fails, unless the user has waived this log."""
+async def prove_logs(cluster: Cluster, world: NodesWorld) -> None:
+    """Raises UsageError if a control fails, unless the user has waived this log."""
+    test = cluster.test
     waived = {**dict.fromkeys(test.waive, ""), **Checks.of(test.database).waived}
     nodes = [
         n for n in world.list_watched() if n.takes_controls and waiver_of(f"log:{n.name}", waived) is None
@@ -74,7 +75,8 @@ async def prove_logs(test: Test, world: NodesWorld) -> None:
                 )
             raise UsageError(f"{_explain(node.name, control)}, or add --waive log:{node.name}")
         passed = (each.kind for each, has in found.items() if has and each.outcome == WRITTEN)
-        node.controls = sorted({"assertions" if kind == "assertions" else "logs" for kind in passed})
+        for sensor in sorted({"assertions" if kind == "assertions" else "logs" for kind in passed}):
+            cluster.controls.add(sensor, [node.name])
 
 
 async def _send(

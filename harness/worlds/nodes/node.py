@@ -15,11 +15,11 @@ from pathlib import PurePosixPath
 from typing import IO, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.world import IN_BACKGROUND, Callers, Reply, State
+from sunder.harness.core.world import IN_BACKGROUND, Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
 from sunder.harness.worlds.nodes.assertion_files import AssertionFiles, call_agent, list_paths
-from sunder.harness.worlds.nodes.callers import PRINT_TABLES, read_callers
+from sunder.harness.worlds.nodes.callers import PRINT_TABLES, Callers, read_callers
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, LOG, SDK_OUTPUT, VERSION, Program
@@ -110,8 +110,6 @@ class RunningNode:
     """Whether the node keeps its network and its firewall rules when it restarts."""
     takes_controls = True
     """Whether sunder writes known lines into the node's logs, and reads its assertions."""
-    controls: Sequence[str] = ()
-    """The sensors that have passed their control."""
     has_control_in_log = False
     """Whether the main log has had the line of the control. If this line is gone later, others are too."""
     _examined: object = None
@@ -593,10 +591,8 @@ class RunningNode:
         await write_file(self.remote, path, content)
 
     async def list_callers(self) -> Callers | None:
-        is_forwarded = self.endpoint[0] in (
-            "127.0.0.1",
-            "localhost",
-        )  # clients then look like the node itself
+        """Returns None if the callers cannot be seen. Through a tunnel, they look like the node itself."""
+        is_forwarded = self.endpoint[0] in ("127.0.0.1", "localhost")
         return None if is_forwarded else read_callers((await self.remote.run(PRINT_TABLES)).output)
 
     async def version(self) -> str:

@@ -53,7 +53,6 @@ from sunder.harness.worlds.processes import KILLED_LATE, STOP_S, Processes, rest
 from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
-from sunder.history.controls import record_control
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.nemeses.client import ClientFault
@@ -173,12 +172,6 @@ class NodesWorld:
     def _report(self, departure: alarms.Departure) -> None:
         self._recorder.observe(alarms.DEPARTURE, departure)
 
-    def _start_clock(self) -> None:
-        self._started_ns = time.monotonic_ns()
-        for node in self._watched.values():
-            for sensor in node.controls:
-                record_control(self._recorder, sensor, node.name)
-
     def summary(self) -> Summary:
         addresses = {
             name: f"http://{node.address}:{node.program.port}"
@@ -200,7 +193,7 @@ class NodesWorld:
         Call `stop` at the end, even after an error.
         """
         if self._started_ns is not None:  # the nodes were started before the run
-            self._start_clock()
+            self._started_ns = time.monotonic_ns()
             return
         addresses = await self.provider.prepare()
         if self._clients is not None:
@@ -252,7 +245,7 @@ class NodesWorld:
             node.start_order = self._order
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
-        self._start_clock()
+        self._started_ns = time.monotonic_ns()
 
     def _select_mechanisms(self, families: tuple[str, ...]) -> list[type[Mechanism]]:
         return select_mechanisms(families)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -58,6 +59,7 @@ class RealWorld(World):
     def open(self, cluster: Cluster, folder: Path | None) -> NodesWorld:
         from sunder.harness.worlds.nodes.client_processes import ClientProcesses, ProcessClient, Surroundings
         from sunder.harness.worlds.nodes.collection import Collection
+        from sunder.harness.worlds.nodes.connection_controls import prove_connections
         from sunder.harness.worlds.nodes.forked_clients import fork_clients
         from sunder.harness.worlds.nodes.log_controls import prove_logs
         from sunder.harness.worlds.nodes.programs import Programs
@@ -68,7 +70,9 @@ class RealWorld(World):
         async def begin(nodes: Mapping[str, RunningNode]) -> None:
             await concurrently(map(programs.check_releases, nodes.values()))
             await cluster.begin()
-            await prove_logs(test, world)
+            for step, prove in (("connections", prove_connections), ("logs", prove_logs)):
+                with cluster.controls.timing(step, asyncio.get_running_loop().time):
+                    await prove(cluster, world)
 
         collects = bool(Diagnostics.of(database).collect) and folder is not None
         folder = folder or scratch.until_exit("run")

@@ -20,11 +20,12 @@ from msgspec.structs import replace
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.core.world import Callers, Output, Reply, State, Written
+from sunder.harness.core.world import Output, Reply, State, Written
 from sunder.harness.plugins.lockstep.controller.requests import ask
 from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
+from sunder.harness.worlds.nodes.callers import Callers
 from sunder.harness.worlds.nodes.listener import Listener, Server
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles, lost_at
 from sunder.harness.worlds.nodes.node import BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
@@ -242,8 +243,8 @@ class SimulatedNode(RunningNode):
         return "" if status is None else f"exit status {status}"
 
     async def list_callers(self) -> Callers | None:
-        accepted, addresses = ask("list_callers", self.name)
-        return Callers(accepted, frozenset(addresses))
+        accepted, callers = ask("list_callers", self.name)
+        return Callers(accepted, {(address, port): segments for address, port, segments in callers})
 
     async def version(self) -> str:
         return "" if await self.state() == "dead" else self._version

@@ -342,8 +342,8 @@ class Control:
         """Returns the names of the program's processes that have started before this one."""
         return [_name(each) for each in list_program(self._nodes[name]) if each.local_id < local_id]
 
-    def list_callers(self, name: str) -> tuple[int, list[str]]:
-        """Returns how many connections a node has accepted from others, and the addresses of those that are open."""
+    def list_callers(self, name: str) -> tuple[int, list[tuple[str, int, int]]]:
+        """Returns how many connections a node has accepted from others, and the origin and segments of each open one."""
         return self._kernel.sockets.connections.list_callers(self._nodes[name])
 
     def signal(self, name: str, number: int, signal_name: str, is_stop: bool) -> None:

@@ -99,6 +99,8 @@ class End:
         self._scheduler, self._links = connections.scheduler, connections.links
         self._segments = deque[tuple[int, Segment]]()
         self._bytes = 0
+        self.received = 0
+        """The number of segments with data that have arrived."""
         self._is_scheduled = self._has_sent_all = self._has_received_all = False
         self._unanswered_ns: int | None = None
         """Since when segments have stayed without an acknowledgement."""
@@ -262,6 +264,7 @@ class End:
                 return False
             done = len(segment)  # the program has only said that it will read no more
         self._bytes -= done
+        peer.received += done > 0
         due_ns, _ = self._segments.popleft()
         if done < len(segment):
             self._segments.appendleft((due_ns, segment[done:]))
@@ -311,9 +314,11 @@ class Connections:
         self.ends |= {one: None, other: None}
         return True
 
-    def list_callers(self, node: Node) -> tuple[int, list[str]]:
-        own = (end.owner for end in self.ends if end.node is node and end.owner.is_called)
-        return self._accepted[node], [each.remote.address for each in own if each.remote]
+    def list_callers(self, node: Node) -> tuple[int, list[tuple[str, int, int]]]:
+        own = (end for end in self.ends if end.node is node and end.owner.is_called and end.is_established)
+        return self._accepted[node], [
+            (far.address, far.port, end.received) for end in own if (far := end.owner.remote)
+        ]
 
     def notice_cut(self) -> None:
         for end in self.ends:

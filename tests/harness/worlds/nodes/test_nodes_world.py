@@ -77,7 +77,6 @@ def test_the_previous_signal_handlers_are_restored_after_a_run() -> None:
 class FakeNode:
     """A node that only says what the test has set."""
 
-    controls = ()
     has_left = lacks_faults = False
 
     def __init__(self, name: str) -> None:
