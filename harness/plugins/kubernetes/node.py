@@ -33,6 +33,8 @@ from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED, STOPPED
 BACKOFF_S = 330.0
 """The maximum time until Kubernetes restarts an exited container. The delay grows with each exit, up to 5 minutes."""
 ANSWER_S = 60.0
+OVERLAP_S = 2.0
+"""Requests for the log overlap by this time, because Kubernetes counts back from their arrival."""
 STATUS_S = 5.0
 """The maximum time from an exit until the API server knows of it."""
 
@@ -53,7 +55,7 @@ class PodShell(Remote):
 
 
 class PodNode(RunningNode):
-    takes_controls = False
+    reads_assertions = False
     shared_folders = SHARED_FOLDERS
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "SIGKILL to all processes of the container, which Kubernetes then starts again",
@@ -65,8 +67,8 @@ class PodNode(RunningNode):
     def __init__(self, pod: Pod, helpers: Helpers, program: Program) -> None:
         self.shell = PodShell(pod, helpers)
         super().__init__(pod.name, pod.address, self.shell, program)
-        self.earlier_logs: list[str] = []
-        """The logs of containers that have exited."""
+        self.lines: dict[str, None] = {}
+        """The fetched lines of all its containers, each with its time. Kubernetes drops old lines, and those of deleted pods."""
         self._helpers = helpers
         self._cluster = helpers.cluster
         self._api_servers: list[tuple[str, int]] = []
@@ -76,7 +78,7 @@ class PodNode(RunningNode):
         """The names of the pods that were evicted from this machine."""
         self._frozen: list[tuple[str, str]] = []
         """For each volume that hangs: its machine, and the UID of the pod that used it (maybe not the current pod)."""
-        self._began = time.monotonic()
+        self._began = self._fetched = time.monotonic()
         self._seen: Pod | None = None
         """The latest description of the pod. None if it does not exist."""
         self._known: set[str] = set()
@@ -137,7 +139,7 @@ class PodNode(RunningNode):
         self._known.add(seen.exited_id)
         if is_dead:  # otherwise, `_find` has read the log
             with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
-                self.earlier_logs.append(await self.log(stamped=True))
+                self._keep(await self.log(stamped=True))
         return [("", await self._exit(seen))] if seen.uid not in self._deleted else []
 
     def _begin(self, began_ns: int) -> None:
@@ -148,7 +150,7 @@ class PodNode(RunningNode):
         """Notes that sunder deletes the pod, and saves its log, which disappears with it."""
         with contextlib.suppress(KubernetesProblem):  # the container has not printed anything yet
             since = int(time.monotonic() - self._began) + 1
-            self.earlier_logs.append(self._cluster.log(self.pod, since, stamped=True))
+            self._keep(self._cluster.log(self.pod, since, stamped=True))
         self._deleted.add(self._seen.uid if self._seen else self._uid)
         self._cause = self._cause or DELETED_POD
 
@@ -187,6 +189,20 @@ class PodNode(RunningNode):
         """
         since = int(time.monotonic() - self._began) + 1
         return await self._ask(lambda: self._cluster.log(self.pod, since, previous=previous, stamped=stamped))
+
+    async def fetch_lines(self, *, is_whole: bool) -> None:
+        """Adds the new lines of the log to `lines`. Raises NodeProblem."""
+        asked = time.monotonic()
+        first = self._began if is_whole else max(self._began, self._fetched - OVERLAP_S)
+        self._keep(
+            await self._ask(
+                lambda: self._cluster.log(self.pod, int(time.monotonic() - first) + 1, stamped=True)
+            )
+        )
+        self._fetched = asked
+
+    def _keep(self, stamped: str) -> None:
+        self.lines.update(dict.fromkeys(filter(None, stamped.split("\n"))))
 
     # The faults of Kubernetes (faults.py) call these methods in a thread.
 
@@ -340,7 +356,7 @@ class PodNode(RunningNode):
             return False
         if self.keeps_network:
             with contextlib.suppress(NodeProblem):  # Kubernetes has removed this log
-                self.earlier_logs.append(await self.log(previous=True, stamped=True))
+                self._keep(await self.log(previous=True, stamped=True))
         self._known |= {seen.id} if self.pid else {seen.id, seen.exited_id}
         self._container, self._uid, self.pid = seen.id, seen.uid, int(found)
         self._started = (await self._stat())[1]

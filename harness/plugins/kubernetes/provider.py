@@ -133,17 +133,26 @@ class Pods(Provider):
         made = self._made.get(node)
         if made is None:
             return
-        parts, events = [*made.earlier_logs], ""
         try:
-            parts.append(await made.log(stamped=True))
+            await made.fetch_lines(is_whole=True)
             # Add the events to the log, because the report shows the log lines from around each anomaly.
             events = await made.events()
         except NodeProblem as trouble:
             self.unread[node] = str(trouble)
             events = f"the log could not be read: {trouble}\n"
-        self._save_log(node, "".join(parts).encode())
+        lines = sorted(made.lines, key=lambda line: line.partition(" ")[0])
+        self._save_log(node, "\n".join(lines).encode())
         with self.log(node).open("a") as file:
             file.write(events)
+
+    async def take_log(self, node: str) -> bytes:
+        """Asks only for the new lines, and not for events."""
+        made = self._made[node]
+        with contextlib.suppress(NodeProblem):  # `collect` reports a log that cannot be read
+            await made.fetch_lines(is_whole=False)
+        lines = [*made.lines]
+        new, self._taken[node] = lines[self._taken.get(node, 0) :], len(lines)
+        return "".join(f"{line.partition(' ')[2]}\n" for line in new).encode()
 
     def _operator_pods(self) -> list[tuple[Cluster, Pod]]:
         """Returns the pods of the operator, each with the `Cluster` of its namespace. Raises KubernetesProblem if there

@@ -45,6 +45,8 @@ class Hosts(Provider):
         self._facts: dict[str, reservations.Facts] = {}
         self._reserved: dict[str, Host] = {}
         self._made: dict[str, RunningNode] = {}
+        self._copied: dict[str, int] = {}
+        """For each node, how many bytes of its log this machine has."""
         self._tunnels: list[HostTunnel] = []
 
     def examine(self) -> dict[str, Support]:
@@ -74,9 +76,14 @@ class Hosts(Provider):
         return made
 
     async def copy_log(self, node: str) -> None:
+        """Fetches only what is new."""
         try:
             if node in self._made and self._shells[node].is_leased:
-                self.log(node).write_text(await self._made[node].read_log())
+                offset = 0 if self._made[node].has_log_shrunk else self._copied.get(node, 0)
+                new = await self._made[node].read_log(offset)
+                with self.log(node).open("ab") as file:
+                    file.truncate(offset)
+                    self._copied[node] = offset + file.write(new)
             else:
                 self.unread[node] = "the connection to its host was lost"
         except (NodeProblem, OSError) as trouble:
@@ -85,6 +92,7 @@ class Hosts(Provider):
     async def collect(self, node: str) -> None:
         if node in self._shells:
             with closing(self._shells[node]):
+                self._copied.pop(node, None)  # the whole log shows whether it was emptied between two looks
                 await self.copy_log(node)
 
     def release(self) -> None:

@@ -3,14 +3,13 @@
 import asyncio
 import time
 from collections.abc import Mapping
-from itertools import pairwise
 from shlex import quote
 from typing import ClassVar
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.agents.host import SERVICE
 from sunder.harness.worlds.nodes.listener import TREE
-from sunder.harness.worlds.nodes.node import LOG_S, POLL_S, NotReady, RunningNode
+from sunder.harness.worlds.nodes.node import POLL_S, NotReady, RunningNode
 from sunder.harness.worlds.nodes.remote import write_file
 from sunder.harness.worlds.processes import Signal
 from sunder.history.cluster_state import UNSEEN
@@ -48,7 +47,7 @@ class ServiceNode(RunningNode):
         "CONT": "SIGCONT to all processes of the service",
     }
 
-    takes_controls = False
+    reads_assertions = False
     _unit = ""
     """The unit of systemd whose journal is the log. Empty if the log is a file."""
     _began = ""
@@ -87,19 +86,19 @@ class ServiceNode(RunningNode):
         self.log_sizes[known:] = [(at_ns, size - self._skipped) for at_ns, size in self.log_sizes[known:]]
         return []
 
-    async def read_log(self) -> str:
+    def _print_log(self, offset: int) -> str:
         if self._unit:
             journal = (
                 f"journalctl --no-pager -qo cat -u {quote(self._unit)} --since @{self._began.strip()[:-3]}"
             )
-            return await self.remote.check_output(journal, LOG_S)
+            return f"{journal} 2>/dev/null | tail -c +{offset + 1}"
         if not self.log_file:
             raise NodeProblem(
                 "sunder found no log of the service: name its file in `sunder.Diagnostics(logs=...)`"
             )
-        if any(later < earlier for (_, earlier), (_, later) in pairwise(self.log_sizes)):
+        if self.has_log_shrunk:
             raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")
-        return await self.remote.check_output(f"tail -c +{self._skipped + 1} {quote(self.log_file)}", LOG_S)
+        return f"tail -c +{self._skipped + offset + 1} {quote(self.log_file)}"
 
     async def detect_restart(self) -> str | None:
         if await self.state() != "dead" or not await self._find():

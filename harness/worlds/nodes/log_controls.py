@@ -50,9 +50,7 @@ async def prove_logs(cluster: Cluster, world: NodesWorld) -> None:
     """Raises UsageError if a control fails, unless the user has waived this log."""
     test = cluster.test
     waived = {**dict.fromkeys(test.waive, ""), **Checks.of(test.database).waived}
-    nodes = [
-        n for n in world.list_watched() if n.takes_controls and waiver_of(f"log:{n.name}", waived) is None
-    ]
+    nodes = [n for n in world.list_watched() if waiver_of(f"log:{n.name}", waived) is None]
     named = [
         str(PurePosixPath(FOLDER, each))
         for each in Diagnostics.of(test.database).logs
@@ -87,10 +85,11 @@ async def _send(
     if not node.is_launched:
         return {}
     exits = len(node.exits)
+    files = await node.find_assertion_files() if node.reads_assertions else ()
     wanted = [
         *(("stream", each, CONTROL_LINE) for each in streams),
         *(("log", each, CONTROL_LINE) for each in named),
-        *(("assertions", each, CONTROL_ASSERTION) for each in await node.find_assertion_files()),
+        *(("assertions", each, CONTROL_ASSERTION) for each in files),
     ]
     outcomes = await node.write_controls(wanted)
     sent = [

@@ -11,6 +11,7 @@ import secrets
 import shlex
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import pairwise
 from pathlib import PurePosixPath
 from typing import IO, ClassVar, NamedTuple, get_args
 
@@ -108,8 +109,8 @@ class RunningNode:
     }
     keeps_network: bool = True
     """Whether the node keeps its network and its firewall rules when it restarts."""
-    takes_controls = True
-    """Whether sunder writes known lines into the node's logs, and reads its assertions."""
+    reads_assertions = True
+    """Whether sunder reads the files of the Antithesis SDK."""
     has_control_in_log = False
     """Whether the main log has had the line of the control. If this line is gone later, others are too."""
     _examined: object = None
@@ -351,7 +352,7 @@ class RunningNode:
         with contextlib.suppress(NodeProblem):  # the next call tries again
             await self._read_log_files(is_dead)
         with contextlib.suppress(NodeProblem):
-            if self.takes_controls:
+            if self.reads_assertions:
                 if not is_dead and (is_last or self._examined != (self.pid, self._listener.server)):
                     await self.find_assertion_files()
                     self._examined = self.pid, self._listener.server
@@ -523,9 +524,17 @@ class RunningNode:
         """
         return None
 
-    async def read_log(self) -> str:
-        """Returns the log of a node on a host. Raises NodeProblem if this fails."""
-        return await self.remote.check_output(f"cat {LOG}", LOG_S)
+    async def read_log(self, offset: int) -> bytes:
+        """Returns the log of a node on a host from this byte on. Raises NodeProblem if this fails."""
+        command = f"( set -o pipefail; {self._print_log(offset)} | base64 )"
+        return base64.b64decode(await self.remote.check_output(command, LOG_S))
+
+    def _print_log(self, offset: int) -> str:
+        return f"tail -c +{offset + 1} {LOG}"
+
+    @property
+    def has_log_shrunk(self) -> bool:
+        return any(later < earlier for (_, earlier), (_, later) in pairwise(self.log_sizes))
 
     async def change(self, program: Program) -> None:
         """Makes `launch` start another program from now on, such as another version of the system under test."""

@@ -15,7 +15,7 @@ import tty
 import zlib
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Literal
+from typing import BinaryIO, Literal
 
 import msgspec
 
@@ -99,8 +99,12 @@ def main() -> None:
         world = cluster.world
         assert isinstance(world, NodesWorld)
         world.loop = names.Loop()
-        with names.resolving(world.provider.names):
-            world.loop.run_until_complete(world.start())
+        try:
+            with names.resolving(world.provider.names):
+                world.loop.run_until_complete(world.start())
+        except UsageError as mistake:  # such as a failed control
+            send_answer(port, str(mistake))
+            return
         if not (start.image or start.project):
             # Kill the container engine, which would wake up hundreds of times each second. The containers continue
             # without it. Only pause its shims, because they keep the output of the containers open.
@@ -129,10 +133,14 @@ def main() -> None:
             answer = str(problem)
         else:
             answer = recorded, (folder / samples.FILE).read_bytes()
-        port.write(ANSWER + zlib.compress(msgspec.msgpack.encode(answer), 1))
-        port.flush()
-        termios.tcdrain(port)
-        pause_machine()  # sunder now ends the machine, which is faster than a shutdown
+        send_answer(port, answer)
+
+
+def send_answer(port: BinaryIO, answer: Answer) -> None:
+    port.write(ANSWER + zlib.compress(msgspec.msgpack.encode(answer), 1))
+    port.flush()
+    termios.tcdrain(port)
+    pause_machine()  # sunder now ends the machine, which is faster than a shutdown
 
 
 def simplify() -> None:

@@ -13,10 +13,13 @@ import hashlib
 import os
 import shutil
 import time
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from importlib.util import find_spec
 from pathlib import Path
+
+import msgspec
 
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -170,9 +173,13 @@ def _save(folder: Path, state: Path | None, inputs: Mapping[str, bytes], saved: 
         scratch.folder("vm") as outputs,
         closing(EmulatedMachine(folder, outputs, inputs, state, saves=True)) as machine,
     ):
-        if machine.wait() != PAUSED or ANSWER in machine.output():
+        is_paused = machine.wait() == PAUSED
+        _, has_answered, packed = machine.output().partition(ANSWER)
+        if has_answered or not is_paused:
             if "request" in inputs:
                 raise UsageError("the run ends before this time: choose an earlier one")
+            if is_paused:  # a mistake has kept the nodes from starting
+                raise UsageError(msgspec.msgpack.decode(zlib.decompress(packed), type=str))
             raise MachineProblem(f"The emulated machine ended early: {machine.last_lines()}")
         partial.mkdir()
         try:

@@ -30,6 +30,7 @@ from sunder.harness.core.cluster.custom_faults import inject_custom
 from sunder.harness.plugins.kubernetes.cluster import Cluster, open_cluster
 from sunder.harness.plugins.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.history.alarms import CONTROL
 from sunder.history.journal import read_text
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
@@ -137,6 +138,8 @@ def test_faults_have_an_effect_on_pods_and_continue_in_new_ones(
 
     async def scene() -> None:
         await world.start()
+        assert system.controls.passed["logs"] == [*NODES]
+        assert [CONTROL in (await world.take_output(first)).text for _ in range(2)] == [True, False]
         assert (await world.inject(faults.Partition("isolate", cut))).verified
         assert (await world.inject(faults.Skew({first: HOUR_S * 1_000_000_000}))).verified
         assert (await world.inject(faults.Kill((first,)))).verified
@@ -155,8 +158,9 @@ def test_faults_have_an_effect_on_pods_and_continue_in_new_ones(
         with pytest.raises(TimeoutError):
             ask(world, second, "r")
 
-    world, _ = made(monkeypatch)
+    world, system = made(monkeypatch)
     world.run(scene())
+    assert (world.output(first).text.count(CONTROL), world.output(first).problem) == (1, "")
     assert left(cluster) == []
     assert ask(world, second, "r") == ask(world, second, "r")
 

@@ -18,6 +18,7 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.worlds.hosts import reservations
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.history.alarms import CONTROL_LINE
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Pause, Restart, Skew
 
 pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.ssh]
@@ -112,7 +113,9 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
 
     async def scene() -> None:
         await world.start()
+        assert (await world.take_output("n2")).text == f"{CONTROL_LINE}\n"
         serving.inside(1, "echo during the test >>/srv/log")
+        assert (await world.take_output("n2")).text == "during the test\n"
         assert (await world.inject(Partition("one-way", (("n1", "n2"),)))).verified
         assert (await world.inject(HealPartition())).verified
         before, now = ask(world, "n1")
@@ -133,7 +136,7 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
         ]
 
     world.run(scene())
-    assert (world.output("n2").text, world.output("n2").problem) == ("during the test", "")
+    assert (world.output("n2").text, world.output("n2").problem) == (f"{CONTROL_LINE}\nduring the test\n", "")
     for index, address in enumerate(serving.addresses[:3]):
         # The manager returns before the service listens.
         serving.inside(index, "for i in $(seq 300); do ss -Hltn | grep -q :7100 && break; sleep 0.1; done")

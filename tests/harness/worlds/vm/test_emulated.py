@@ -21,6 +21,7 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -49,7 +50,7 @@ from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.vm import build, doctor, images, machine, recordings, saved
 from sunder.harness.worlds.vm import requests as emulated
 from sunder.harness.worlds.vm.build import Content
-from sunder.harness.worlds.vm.machine import INSTALL, EmulatedMachine
+from sunder.harness.worlds.vm.machine import INSTALL, PAUSED, EmulatedMachine
 from sunder.history import journal
 from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header, Op
@@ -601,6 +602,17 @@ def test_the_machine_reads_only_recordings_that_were_made_on_this_computer(tmp_p
     kept.write_bytes(b"events of a stranger")
     assert not recordings.is_known(kept, known)
     assert not recordings.is_known(kept, tmp_path / "missing")
+
+
+def test_a_failed_control_in_the_machine_is_a_mistake_and_no_state_is_saved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    output = saved.ANSWER + zlib.compress(msgspec.msgpack.encode("a control has failed"))
+    machine = Mock(wait=lambda: PAUSED, output=lambda: output)
+    monkeypatch.setattr(saved, "EmulatedMachine", Mock(return_value=machine))
+    with pytest.raises(UsageError, match="a control has failed"):
+        saved._save(tmp_path, None, {"nodes": b""}, tmp_path / "state")  # pyright: ignore[reportPrivateUsage]
+    machine.save.assert_not_called()
 
 
 def test_a_silent_machine_does_not_keep_a_run_from_ending(tmp_path: Path) -> None:
