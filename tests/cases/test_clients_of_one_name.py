@@ -17,7 +17,13 @@ def test_each_client_has_its_own_sibling(sunder_run):
 
 @pytest.fixture
 def case(tmp_path: Path) -> Case:
-    return copy_case(tmp_path, "ok-pytest-two-clients-of-one-name")
+    case = copy_case(tmp_path, "ok-pytest-two-clients-of-one-name")
+    for folder, name in (("first", "Tiny"), ("second", "Other")):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "client.py").write_text(
+            (tmp_path / "simdb.py").read_text().replace("Tiny", name)
+        )
+    return case
 
 
 @pytest.mark.slow

@@ -18,7 +18,9 @@ CAMPAIGN = "campaign night.yaml --plugin simdb.py"
 
 @pytest.fixture
 def case(tmp_path: Path) -> Case:
-    return copy_case(tmp_path, "night-is-green-over-stuck-nodes")
+    case = copy_case(tmp_path, "night-is-green-over-stuck-nodes")
+    change(tmp_path / "simdb.py", '"none"', '"stuck-after-some-restarts"')
+    return case
 
 
 def change(file: Path, old: str, new: str) -> None:
