@@ -6,7 +6,7 @@ A control that cannot be made, for example because the client has no use for new
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
@@ -37,10 +37,10 @@ def are_wanted(cluster: Cluster) -> bool:
 
 def list_signals(cluster: Cluster) -> list[Signal]:
     """Returns what the workloads offer in place of markers."""
-    checks, parts = Checks.of(cluster.database), parts_of(cluster.test.workload)
-    found = (
-        each.make_signal(cluster.test.workload_options, checks.guarantees_by_checker(each)) for each in parts
-    )
+    test, checks, found = cluster.test, Checks.of(cluster.database), list[Signal | None]()
+    for part in parts_of(test.workload):
+        with suppress(ValueError):  # `sunder try` also starts a database that lacks a guarantee
+            found.append(part.make_signal(test.workload_options, checks.guarantees_by_checker(part)))
     return [*filter(None, found)]
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ from sunder.workloads.markers import Marking
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.running import NodesWorld
 
-REQUESTS_MIN, REQUESTS_MAX, BURST_S = 2, 8, 0.1
+REQUESTS_MIN, REQUESTS_MAX, BURST_S = 3, 8, 0.1
 """A burst has as many requests as fit into this time."""
 
 VISITS = 3
@@ -79,12 +79,14 @@ async def prove_connections(cluster: Cluster, world: NodesWorld) -> None:
         cluster.controls.passed.pop("replication", None)  # other nodes have answered for these
 
 
-@dataclass(frozen=True)
+@dataclass
 class _Control:
     cluster: Cluster
     world: NodesWorld
     marking: Marking
     may_write: bool
+    _older: Counts = field(default_factory=Counts)
+    """The callers of the visited node before its client was opened."""
 
     async def examine(self, node: str) -> list[_Visit]:
         """Visits a node until one visit shows no mistake. Returns nothing if a visit could not be measured."""
@@ -99,7 +101,8 @@ class _Control:
     async def _visit(self, node: str) -> _Visit:
         read = self.marking.read
         with closing(Marker(self.cluster, self.marking)) as client:
-            before = (await self._count([node]))[node]
+            self._older = await self._count([node])
+            before = self._older[node]
             if (await client.read(node)).type != "ok":  # the handshake must not count as reads
                 raise _Unmeasured
             if readers := await self._trace(client, node, read, [node]):
@@ -154,9 +157,14 @@ class _Control:
         return frozenset(
             name
             for name, now in (await self._count(watched)).items()
-            if sum(n - before[name].segments.get(caller, 0) for caller, n in now.segments.items()) >= sent
+            if self._count_segments(name, before[name], now) >= sent
             or (not is_strict and now.accepted - before[name].accepted >= sent)
         )
+
+    def _count_segments(self, node: str, before: Callers, now: Callers) -> int:
+        """Older connections belong to others, such as sunder's search for the leader, unless the driver has no new one."""
+        new = now.segments.keys() - self._older.get(node, now).segments.keys()
+        return sum(now.segments[each] - before.segments.get(each, 0) for each in new or now.segments)
 
     async def _count(self, nodes: Sequence[str]) -> Counts:
         """Leaves out the open connections between nodes."""

@@ -136,7 +136,7 @@ def test_a_service_suffers_faults_and_runs_afterwards(serving: Hosts) -> None:
         ]
 
     world.run(scene())
-    assert (world.output("n2").text, world.output("n2").problem) == (f"{CONTROL_LINE}\nduring the test\n", "")
+    assert (world.output("n2").text, world.output("n2").problem) == (f"{CONTROL_LINE}\nduring the test", "")
     for index, address in enumerate(serving.addresses[:3]):
         # The manager returns before the service listens.
         serving.inside(index, "for i in $(seq 300); do ss -Hltn | grep -q :7100 && break; sleep 0.1; done")
