@@ -65,10 +65,12 @@ def keys_with_hints(history: History) -> set[Any]:
 
 
 def list_exits(history: History) -> Sequence[Exit]:
-    """Returns the exits that the harness has recorded. If they cannot be read, the checker `crashes` reports that."""
+    """Returns the exits of the nodes' programs, without children. If they cannot be read, the checker `crashes` reports that."""
     with suppress(msgspec.ValidationError):
         looks = select_records(history, "processes")
-        return [each for look in looks for each in msgspec.convert(look.value, Processes).exits]
+        return [
+            each for look in looks for each in msgspec.convert(look.value, Processes).exits if not each.child
+        ]
     return ()
 
 

@@ -5,7 +5,10 @@ from typing import Literal, get_args
 import msgspec
 
 STARTING_CLUSTER = "the cluster had not formed yet"
-"""The cause of exits before the run. Some programs exit until the other nodes are ready, and are started again."""
+"""The cause of all exits before the run in older histories."""
+
+PEERS_STARTING, PEERS_READY = EARLY = "the nodes were still starting", "the run had not begun yet"
+"""Stand for the cause of an exit before the run. With the second, a server has exited after all nodes had answered."""
 
 LEFT_CLUSTER = "sunder removed the node from the cluster"
 
@@ -16,6 +19,9 @@ RESTARTED = "its wrapper started it again"
 
 REPLACED = "another process took over its port"
 """How a server exited that a manager such as Patroni, or a command of the user, may have stopped on purpose."""
+
+LOOPED = "a program without a socket started it again"
+"""How a server exited whose parent is no shell, but no manager either, because it cannot hear of a fault."""
 
 VANISHED = "its server was gone, and only shells and idle programs were left"
 """How a server exited that ran in the background, if no program on its node could have decided to stop it."""
@@ -43,6 +49,14 @@ GAP = "sunder found a gap in "
 """With a path, this line stands for the assertions that a file may have lost."""
 
 
+class Child(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Describes a process that a node's program has started."""
+
+    age_ns: int
+    is_server: bool = False
+    """Whether it is a fork of the server, and its status does not stand for a lost connection."""
+
+
 class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The end of a process. It happened after `running_ns`, and no later than `at_ns`."""
 
@@ -57,6 +71,8 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The name of the program, if the node runs several."""
     is_job: bool = False
     """Whether the program has no port for clients, and was never seen to listen on another one."""
+    child: Child | None = None
+    """Set if this is no program of the node, but one of their descendants. Only those that fail are recorded."""
 
 
 DEPARTURE = "departure"
@@ -78,6 +94,8 @@ class Processes(msgspec.Struct, frozen=True):
     """The nodes that did not serve clients at the end of the run, with the reasons."""
     up: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     """What shows that each of the others was back. Missing in older histories, and if the run had no recovery."""
+    children: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    """For each node whose child processes were watched, how many have ended in an ordinary way."""
 
 
 Alarm = Literal[

@@ -28,22 +28,27 @@ from sunder.checkers.verdict import (
     mark_unmet,
 )
 from sunder.history.alarms import (
+    EARLY,
+    LOOPED,
     MANAGED,
+    PEERS_READY,
     REPLACED,
     RESTARTED,
     STARTING_CLUSTER,
     VANISHED,
+    Child,
     Exit,
     Match,
     Processes,
 )
 from sunder.history.cluster_state import (
+    EXITED,
     OUT_OF_MEMORY,
     POD_DELETED,
     STOPPED,
     UNSEEN,
 )
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
 
 T = TypeVar("T")
@@ -77,6 +82,9 @@ EFFECT_NS = 5_000_000_000
 
 REACTION_NS = 60_000_000_000
 """The maximum time from the end of a fault until a manager or a client has reacted to it."""
+
+HELPER_NS = 2_000_000_000
+"""A child that ends sooner is a helper, such as `grep`. One that lives longer is a worker."""
 
 
 class Seen(NamedTuple):
@@ -116,12 +124,17 @@ class Crashes(Checker):
             judged = _Node(
                 history, node, said.get(node, []), None if last.up is msgspec.UNSET else last.up.get(node, "")
             )
-            for seen in own:
-                judged.add(seen)
+            judged.add_all(own, stays_dead=down.get(node) == EXITED)
             found += judged.crashes.values()
             excepted += judged.excepted
             unjudged += judged.unjudged[:1]
-            proofs += [] if judged.crashes else [judged.proof(down.get(node))]
+            proofs += (
+                [] if judged.crashes else [judged.proof(down.get(node), (last.children or {}).get(node))]
+            )
+        if last.children is not msgspec.UNSET and (
+            unwatched := [each for each in history.header.nodes if each not in last.children]
+        ):
+            unjudged.append(f"child processes that end silently on {', '.join(unwatched)}")
         if any(map(is_partial, select_records(history, "processes"))):
             proofs = [mark_unmet(p.obligation, logs.ENDED_EARLY) if p.is_met else p for p in proofs]
         counts = {"exits": len(exits), **({"expected": [*dict.fromkeys(excepted)]} if excepted else {})}
@@ -149,10 +162,19 @@ class _Node:
         self.excepted: list[str] = []
         self.unjudged: list[str] = []
 
-    def add(self, seen: Seen) -> None:
+    def add_all(self, exits: list[Seen], *, stays_dead: bool) -> None:
+        own = [each for each in exits if not each.exit.child]
+        for seen in own:
+            self._add(seen, is_final=stays_dead and seen is own[-1])
+        for seen in exits:
+            if seen.exit.child and not any(_is_part_of(seen.exit, each.exit) for each in own):
+                self._add_child(seen, seen.exit.child)
+
+    def _add(self, seen: Seen, *, is_final: bool) -> None:
         ended, previous = seen.exit, self._previous.get(seen.exit.program)
         self._previous[ended.program] = ended
         began_ns = previous.running_ns if previous else 0
+        began_ns = -NEVER if ended.cause in EARLY else began_ns
         said = [each for each in self._matches if _may_be_between(each, began_ns, ended.at_ns)]
         window = next((each for each in self._windows if _is_expected(ended, each, said)), None)
         alarm = _alarm_before(ended, said)
@@ -163,7 +185,9 @@ class _Node:
             and (how := _signal_in(alarm))
         ):
             ended = msgspec.structs.replace(ended, how=how)
-        if _is_caused(self._history, ended, alarm):
+        if ended.cause in EARLY:
+            self._add_early(seen, said, is_final=is_final)
+        elif _is_caused(self._history, ended, alarm):
             self._caused += 1
             if "SIGTERM" in ended.cause and ended.how not in ("exit status 0", UNSEEN, *FROM_OUTSIDE):
                 self.unjudged.append(
@@ -171,7 +195,7 @@ class _Node:
                 )
         elif window is not None:
             self.excepted.append(f"an exit of {self._node}, {window}")
-        elif ended.how in (REPLACED, MANAGED):  # if it has crashed, `logs` reports the alarm
+        elif ended.how in (REPLACED, MANAGED, LOOPED):  # if it has crashed, `logs` reports the alarm
             self._add_managed(ended)
         elif self._node not in self._history.header.nodes and self._may_end(ended, alarm):
             if not (ended.is_job and ended.how == FINISHED):
@@ -183,8 +207,48 @@ class _Node:
             how, hint = ended.how or "no exit status", FROM_OUTSIDE[ended.how]
             self._doubts.append(f"{self._node} exited{logs.when(ended.at_ns)} ({how}): {hint}")
         else:
-            crash = _crash(self._history, seen, alarm)
-            self.crashes.setdefault(crash.origin, crash)
+            self._add_crash(seen, alarm)
+
+    def _add_crash(self, seen: Seen, alarm: Match | None) -> None:
+        crash = _crash(self._history, seen, alarm)
+        self.crashes.setdefault(crash.origin, crash)
+
+    def _add_early(self, seen: Seen, said: list[Match], *, is_final: bool) -> None:
+        """Before the run, a program may give up because a peer is not up yet. It must then run again.
+
+        Its log must name this cause if it has a stack trace, or if all nodes had answered.
+        """
+        ended = seen.exit
+        if ended.how in (REPLACED, MANAGED) or (ended.is_job and ended.how == FINISHED):
+            return
+        panic = next((each for each in said if each.kind == "crash" and not logs.lacks_peer(each)), None)
+        alarm = panic or _alarm_before(ended, said)
+        what = f"{self._node} exited before the run ({ended.how or 'no exit status'})"
+        if panic or ended.how in FATAL_SIGNALS or (is_final and ended.how not in FROM_OUTSIDE):
+            self._add_crash(seen, alarm)
+        elif alarm and logs.lacks_peer(alarm):
+            self.unjudged.append(f"{what} for lack of a peer: {alarm.text}")
+        elif ended.cause == PEERS_READY or (alarm and alarm.where):
+            self._doubts.append(f"{what}, and nothing shows that it lacked a peer: read its log")
+        else:
+            self.unjudged.append(f"{what}, while {ended.cause}")
+
+    def _add_child(self, seen: Seen, child: Child) -> None:
+        ended = seen.exit
+        said = [e for e in self._matches if _may_be_between(e, ended.running_ns - child.age_ns, ended.at_ns)]
+        what = (
+            f"the child process {ended.program} on {self._node} failed{logs.when(ended.at_ns)} ({ended.how})"
+        )
+        if window := next((each for each in self._windows if _is_expected(ended, each, said)), None):
+            self.excepted.append(f"an exit of {self._node}, {window}")
+        elif ended.how in FATAL_SIGNALS:
+            self._add_crash(seen, _alarm_before(ended, [each for each in said if each.is_alarm]))
+        elif not child.is_server and _may_give_up(self._history, ended, child):
+            self.unjudged.append(f"{what}, when a peer may have been away")
+        else:
+            self._doubts.append(
+                f"{what}, and no fault explains it: read the log, and if it may, waive node:{self._node}"
+            )
 
     def _add_managed(self, ended: Exit) -> None:
         """A manager may stop its server because of a fault on any node, for example to follow a new leader.
@@ -192,10 +256,10 @@ class _Node:
         A program counts as a manager only if some server of this run was started again.
         """
         has_manager = any(each.how == REPLACED for each in list_exits(self._history))
-        what = "was replaced" if ended.how == REPLACED else "exited"
+        what = "exited" if ended.how == MANAGED else "was replaced"
         what = f"the server on {self._node} {what}{logs.when(ended.at_ns)}"
         if (ended.how == REPLACED and self._up is None) or (
-            has_manager and _follows_fault(self._history, ended)
+            has_manager and ended.how != LOOPED and _follows_fault(self._history, ended)
         ):
             self.unjudged.append(f"{what}, perhaps on purpose")
         else:
@@ -206,7 +270,7 @@ class _Node:
         is_quiet = ended.how not in FATAL_SIGNALS and (alarm is None or alarm.kind == "last")
         return ended.how == FINISHED or (ended.is_job and is_quiet and _follows_fault(self._history, ended))
 
-    def proof(self, down: str | None) -> Proof:
+    def proof(self, down: str | None, children: int | None) -> Proof:
         name = f"node:{self._node}"
         if self._doubts:
             return mark_unmet(name, self._doubts[0])
@@ -216,12 +280,32 @@ class _Node:
             return mark_unmet(name, f"nothing shows that {self._node} was back after the last fault")
         caused = f"; sunder ended its process {how_often(self._caused)}" if self._caused else ""
         caused += f"; at the end, {self._up}" if self._up else ""
+        caused += f"; child processes ended in an ordinary way {how_often(children)}" if children else ""
         never = "showed no crash" if self.unjudged else "never crashed"
         return mark_met(
             name,
             "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]),
             Scope.of_run(self._history, self._caused + 1, "processes", [self._node]),
         )
+
+
+def _is_part_of(child: Exit, ended: Exit) -> bool:
+    """Whether a child has ended together with a program of its node, whose exit is judged in its place."""
+    is_near = child.running_ns <= ended.at_ns and ended.running_ns <= child.at_ns
+    is_own = not ended.cause and ended.how not in (REPLACED, MANAGED, LOOPED)
+    return is_near and (child.how == ended.how or (is_own and child.how not in FATAL_SIGNALS))
+
+
+def _may_give_up(history: History, ended: Exit, child: Child) -> bool:
+    """Whether the start of the cluster or a fault explains that a child has failed.
+
+    A task that began under a fault, such as a transfer, may fail in any way. An older worker may only lose its peer.
+    """
+    began = msgspec.structs.replace(
+        ended, running_ns=ended.running_ns - child.age_ns, at_ns=ended.at_ns - child.age_ns + HELPER_NS
+    )
+    is_task = began.running_ns >= 0 and _follows_fault(history, began)
+    return ended.at_ns < 0 or ((is_task or ended.how in UNCAUGHT_EXITS) and _follows_fault(history, ended))
 
 
 def _follows_fault(history: History, ended: Exit) -> bool:
@@ -288,7 +372,7 @@ def _is_by_own_fault(history: History, ended: Exit) -> bool:
         is_near = op.invoke.time <= ended.at_ns and ended.running_ns <= op.end_ns + EFFECT_NS
         if op.f in ("custom", "end-custom") and op.possible and is_near:
             clean = (
-                ("exit status 0", "", UNSEEN, RESTARTED, VANISHED, MANAGED)
+                ("exit status 0", "", UNSEEN, RESTARTED, VANISHED, MANAGED, LOOPED)
                 if family_of(op) in stopping
                 else ()
             )

@@ -41,6 +41,9 @@ NO_PACKETS = (
 UNCONFIRMED = "unconfirmed"
 """The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
 
+KILLED_LATE = "killed after its grace period"
+"""The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
+
 PRINTED = "printed"
 """The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
 
@@ -175,6 +178,12 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         return mark_unmet(name, flaw)
     if not seen["verified"]:
         return mark_untested(name, f"not tested: {family} ({_summary(seen)})")
+    if family == "stop" and history.header.keeps_books and (killed := _list_never_stopped(history)):
+        return mark_untested(
+            name,
+            f"no orderly stop of {', '.join(killed)} was tested, because sunder had to kill it each time: let the "
+            "stop signal reach the server, or raise `stop_grace_period` or `stop_seconds`",
+        )
     if missed and history.header.config.get("faults"):
         # The user asked for each of these faults. So report it if even one of them had no effect.
         first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
@@ -188,6 +197,19 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}",
         _cover(history, family, heals=False).counting(seen["verified"], "faults"),
     )
+
+
+def _list_never_stopped(history: History) -> list[str]:
+    """Returns the nodes that have outlasted each stop. Among random faults, one node that has stopped is enough."""
+    stops = [
+        (node, KILLED_LATE in str(seen))
+        for op in history.nemesis
+        if op.f == "stop"
+        for node, seen in seen_after(op).items()
+        if _seen_before(op).get(node, "dead") != "dead"
+    ]
+    orderly = {node for node, is_late in stops if not is_late}
+    return [] if orderly and not history.header.config.get("faults") else sorted({*dict(stops)} - orderly)
 
 
 def _cover(history: History, family: str, *, heals: bool) -> Scope:

@@ -25,7 +25,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
-from sunder.history.alarms import SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
+from sunder.history.alarms import EARLY, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Match
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
 
@@ -44,6 +44,18 @@ DISK_FAULTS = (
 _FULL = re.compile(r"no space left|ENOSPC|quota exceeded", re.IGNORECASE)
 _DAMAGE = re.compile(r"damaged records skipped|cannot recover from the data directory|could not be read back")
 """Matches what the store says about files that were damaged earlier. It finds the same damage at each start."""
+
+_NOT_UP = re.compile(
+    r"connect(?!ed)|refused|reach|resol[uv]|unavailable|time[d ]*out|deadline|\bdial\b|\bEOF\b|unknown ?host|gaierror"
+    r"|\bnot ?(?:yet|up|ready|running|available|known|initiali[sz]ed)|starting up|try again|ENOTFOUND|EAI_AGAIN"
+    r"|\bno ?(?:such (?:host|file)|route)"
+    r"|\b(?:no|not|cannot|unable|failed|waiting)\b.*(?:peer|seed|leader|primary|master|quorum|join|cluster|broker)",
+    re.IGNORECASE,
+)
+_SLIP = re.compile(
+    r"runtime error|out of (?:range|bounds)|NullPointer|unreachable code|panic: unreachable|assert",
+    re.IGNORECASE,
+)
 
 LABELS = {
     "assertion": "Failed assertion",
@@ -193,7 +205,9 @@ def _sorted_out(
         )
         if window is not None:
             excepted.append(f"an alarm of {node}, {window}")
-        elif alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _exited_early(history, node):
+        elif (
+            alarm.kind in ("crash", "thread") and between_ns[1] <= 0 and _gave_up_early(history, node, alarm)
+        ):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
         elif alarm.kind != "disk" or not _is_of_disk_fault(history, node, alarm):
             alike.setdefault(_origin(alarm), []).append(alarm)
@@ -207,8 +221,16 @@ def _is_end_of(window: expected.Window, alarm: Match, said: list[Match]) -> bool
     )
 
 
-def _exited_early(history: History, node: str) -> bool:
-    return any(each.node == node and each.cause == STARTING_CLUSTER for each in list_exits(history))
+def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
+    """Whether a node has exited before the run for lack of a peer. `crashes` checks that it has run again."""
+    causes = (STARTING_CLUSTER, *(EARLY if lacks_peer(alarm) else ()))
+    return any(each.node == node and each.cause in causes for each in list_exits(history))
+
+
+def lacks_peer(alarm: Match) -> bool:
+    """Whether a report says that something else was not up yet. The names in its frames say nothing."""
+    lines = [each for each in alarm.trace if not alarm.where or each.startswith("Caused by")]
+    return not _SLIP.search(alarm.text) and any(map(_NOT_UP.search, (alarm.text, *lines)))
 
 
 def _is_of_disk_fault(history: History, node: str, alarm: Match) -> bool:

@@ -12,6 +12,7 @@ from typing import ClassVar, Literal, Protocol
 
 import msgspec
 
+from sunder.checkers.health.faults import KILLED_LATE
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.world import ON_STRIKE, State
@@ -151,9 +152,6 @@ def mechanisms(signals: Mapping[Signal, str]) -> dict[str, str]:
 
 STOP_S = 16.0
 """The maximum time until a process exits after SIGTERM, unless the user has named another."""
-
-KILLED_LATE = "killed after its grace period"
-"""The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
 
 SIGNAL_S = 5.0
 """The maximum time until a signal other than SIGTERM takes effect."""

@@ -77,6 +77,7 @@ def test_a_kill_after_a_stop_counts_only_if_the_file_asks_for_it(
     change(case, "db", stop_grace_period=grace)
     result = judge(case, "lockstep", STOP.replace("at: 1s", "at: 4s"))
     assert reason in select_obligations(result, status)["linearizability"]
+    assert ("no orderly stop of db" in str(select_obligations(result, "open"))) == (status != "met")
 
 
 @pytest.mark.docker
@@ -126,6 +127,21 @@ def test_a_kill_keeps_a_node_down_that_was_about_to_restart(tmp_path: Path, worl
     ended = list_exits(read_journal(tmp_path / "runs/latest/history.jsonl.gz"))
     times = [each.at_ns for each in ended if each.how == "exit status 1"]
     assert times and not [each for each in times if kill.end_ns + 10**9 < each < heal.invoke.time]
+
+
+@in_both_worlds
+def test_a_health_check_must_pass_again_and_departures_are_named(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "seed-must-start-first")
+    edit(case, "sleep(4)", "sleep(0)")
+    edit(case, "import ", 'print(file=open("/tmp/starts", "a"), flush=True)\nimport ')
+    check = {"test": "[ $$(wc -l </tmp/starts) = 1 ]", "interval": "1s"}
+    how = {"condition": "service_healthy", "restart": True, "required": False}
+    change(case, "db2", healthcheck=check, depends_on={"db1": how})
+    faults = "{at: 1s, fault: stop, nodes: db1, for: 6s}, {at: 2s, fault: kill, nodes: db2, for: 1s}"
+    result = judge(case, world, faults, 10)
+    assert "its health check passed before" in select_obligations(result, "open")["node:db2"]
+    assert "node:db1" in select_obligations(result, "met")
+    assert "in spite of `restart: true`" in str(result) and "in spite of `required: false`" in str(result)
 
 
 # New addresses
@@ -183,6 +199,67 @@ def test_the_crash_of_a_service_without_faults_counts_but_not_the_end_of_a_job(
 
 
 @in_both_worlds
+def test_a_panic_before_the_run_counts_but_not_a_job_that_waits_for_a_peer(
+    tmp_path: Path, world: str
+) -> None:
+    case = copy_case(tmp_path, "node-named-bootstrap-panics")
+    edit(case, "len(kept) == 100", "len(kept) == 1")
+    edit(case, "asyncio.run(", 'time.sleep(float(os.environ.get("DELAY", 0)))\nasyncio.run(')
+    change(case, "db3", environment={"PRIMARY": "db-bootstrap", "DELAY": "8"})
+    script = "[ -e /tmp/tried ] || { : >/tmp/tried; : >/dev/tcp/127.0.0.1/1; }"
+    change(case, "init", entrypoint=["bash", "-c", script], restart="on-failure")
+    result = case.judge(f"{RUN} --client kv.py --world {world} --time 2s --nemesis none")
+    crash = select_obligations(result, "broken")["node:db-bootstrap"]
+    assert "before the run" in crash and "index out of range" in crash
+    assert "done its job" in select_obligations(result, "met")["node:init"]
+
+
+CHILDREN = """
+import subprocess
+worker = subprocess.Popen(["sleep", "999"])
+def misbehave():
+    kept.append(None)
+    if len(kept) == 15:
+        exec(DEFECT)
+asyncio.run("""
+
+
+@in_both_worlds
+def test_the_silent_end_of_a_child_counts_unless_it_is_ordinary(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "node-named-bootstrap-panics")
+    edit(case, "asyncio.run(", CHILDREN)
+    ordinary = "worker.kill(); os.system('yes | grep -q y; ls /none'); os.fork() or os._exit(1)"
+    check = {"test": "kill -SEGV $$$$", "interval": "1s"}
+    change(case, "db-bootstrap", environment=None)
+    for name, defect in (
+        ("db2", "worker.send_signal(11)"),
+        ("db3", "os.fork() or os._exit(3)"),
+        ("db4", ordinary),
+    ):
+        environment = {"PRIMARY": "db-bootstrap", "DEFECT": defect}
+        server = {"entrypoint": ["python3", "/case/server.py"], "volumes": [".:/case:ro"]}
+        change(case, name, environment=environment, healthcheck=check, **server)
+    loop = "while :; do python3 -c 'import time; time.sleep(3); exit(3)'; done"
+    change(case, "exporter", entrypoint=["bash", "-c", loop])
+    result = case.judge(f"{RUN} --client kv.py --world {world} --time 6s --nemesis none")
+    broken, unproved, met = (select_obligations(result, each) for each in ("broken", "open", "met"))
+    assert "sleep on db2" in broken["node:db2"] and "SIGSEGV" in broken["node:db2"]
+    assert all("(exit status 3), and no fault" in unproved[f"node:{each}"] for each in ("db3", "exporter"))
+    assert "child processes ended in an ordinary way" in met["node:db4"]
+
+
+@in_both_worlds
+def test_a_restart_loop_is_no_manager(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "node-named-bootstrap-panics")
+    edit(case, "len(kept) == 100 and not is_restart", "len(log) > 25 and not is_restart and os._exit(0)")
+    loop = "import subprocess\nwhile True: subprocess.run(['python3', '/server.py'])"
+    change(case, "db-bootstrap", entrypoint=["python3", "-c", loop])
+    pause = "[{at: 0.5s, fault: pause, nodes: db2, for: 0.5s}]"
+    result = case.judge(f"{RUN} --client kv.py --world {world} --time 8s --faults '{pause}'")
+    assert "only its parent knows why" in select_obligations(result, "open")["node:db-bootstrap"]
+
+
+@in_both_worlds
 def test_a_later_kill_does_not_hide_the_crash_of_a_daemon(tmp_path: Path, world: str) -> None:
     case, kill = copy_case(tmp_path, "daemon-crashes"), "{at: 4s, fault: kill, nodes: db, for: 0.5s}"
     assert (
@@ -227,6 +304,7 @@ def test_no_fault_hits_a_service_that_excludes_it(tmp_path: Path) -> None:
         ("", "itertools.count()", "valid", "commands"),
         ("1", "itertools.count()", "invalid", "a read sees the last write"),
         ("", "range(2)", "unknown", "workload had finished before the first pause"),
+        ("", "(time.sleep(999 * n) or n for n in (0, 1))", "unknown", "workload sent nothing after"),
         ("", "time.sleep(999)", "unknown", "no program has evaluated an assertion"),
     ],
 )

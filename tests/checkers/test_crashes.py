@@ -13,15 +13,20 @@ from sunder.harness.judging.verdicts import judge
 from sunder.harness.results.report.page import render
 from sunder.history.alarms import (
     LEFT_CLUSTER,
+    LOOPED,
     MANAGED,
+    PEERS_READY,
+    PEERS_STARTING,
     REPLACED,
     RESTARTED,
     STARTING_CLUSTER,
     VANISHED,
+    Child,
     Exit,
     Match,
     Processes,
 )
+from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import NEMESIS, Header, Op
@@ -189,6 +194,46 @@ def test_a_program_may_exit_until_the_cluster_has_formed_but_a_race_still_counts
     assert race.message == "Data race: n1 logged before the run: WARNING: DATA RACE"
 
 
+@pytest.mark.parametrize(
+    ("cause", "line", "down", "valid"),
+    [
+        (PEERS_READY, logged(-2, "panic: dial tcp: connection refused"), {}, "valid valid"),
+        (PEERS_STARTING, logged(-2, "panic: dial tcp: connection refused"), {"n1": EXITED}, "invalid valid"),
+        (PEERS_STARTING, logged(-2, "panic: bad term", origin="peer.Connect"), {}, "invalid invalid"),
+        (PEERS_STARTING, logged(-2, "panic: assertion failed: timeout > 0"), {}, "invalid invalid"),
+        (PEERS_STARTING, logged(-2, "KeyError: 7", "last", "apply"), {}, "unknown valid"),
+        (PEERS_STARTING, logged(-2, "bye", "last"), {}, "valid valid"),
+        (PEERS_READY, logged(-2, "bye", "last"), {}, "unknown valid"),
+        (STARTING_CLUSTER, logged(-2, "panic: bad term"), {}, "valid valid"),
+    ],
+)
+def test_only_a_missing_peer_and_a_restart_excuse_an_exit_before_the_run(
+    cause: str, line: Match, down: dict[str, str], valid: str
+) -> None:
+    assert [v.valid for v in verdicts(run([ended(-2, cause=cause)], [line], down=down))] == valid.split()
+
+
+@pytest.mark.parametrize(
+    ("second", "status", "child", "valid"),
+    [
+        (3, 139, Child(0), "invalid"),
+        (-1, 134, Child(0), "invalid"),
+        (-1, 7, Child(3 * SECOND), "valid"),
+        (1, 1, Child(9 * SECOND), "unknown"),
+        (3, 1, Child(9 * SECOND), "valid"),
+        (3, 7, Child(9 * SECOND), "unknown"),
+        (6, 7, Child(3 * SECOND), "valid"),
+        (6, 7, Child(3 * SECOND, is_server=True), "unknown"),
+        (90, 7, Child(87 * SECOND), "unknown"),
+    ],
+)
+def test_a_fault_explains_only_some_failures_of_children(
+    second: int, status: int, child: Child, valid: Valid
+) -> None:
+    end = msgspec.structs.replace(ended(second, status), program="worker", child=child)
+    assert verdicts(run([end], faults=FILLED))[0].valid == valid
+
+
 def test_a_node_that_hangs_and_a_log_that_could_not_be_read_are_open() -> None:
     found = verdicts(run([], down={"n1": "no answer"}, unread={"n2": "the engine refused"}))
     assert [[p.obligation for p in v.proofs if not p.is_met] for v in found] == [["node:n1"], ["log:n2"]]
@@ -234,6 +279,7 @@ def test_a_replaced_server_has_crashed_only_if_nothing_stopped_it(how: str, last
         ([VANISHED], 3, "invalid"),
         ([MANAGED], 3, "unknown"),
         ([REPLACED, MANAGED], 3, "valid"),
+        ([REPLACED, LOOPED], 3, "unknown"),
         ([REPLACED], 1, "unknown"),
         ([REPLACED], 70, "unknown"),
     ],

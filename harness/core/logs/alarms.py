@@ -21,8 +21,8 @@ from sunder.harness.core.world import Output
 from sunder.history.alarms import (
     CONTROL,
     CONTROL_LINE,
+    EARLY,
     SHELL_NOTICE,
-    STARTING_CLUSTER,
     Alarm,
     Exit,
     Match,
@@ -176,7 +176,9 @@ def scan(
 
 def _scan(log: "_Log", expected: Sequence[str], exits: Sequence[Exit]) -> tuple[list[Match], int]:
     last = [
-        report for each in exits if (report := log.uncaught(each) if each.cause else log.last_before(each))
+        report
+        for each in exits
+        if (report := log.last_before(each) if each.cause in ("", *EARLY) else log.uncaught(each))
     ]
     fatal = {report.first for report in last if TRACEBACK in report.lines[0]}
     counts = Counter[str]()
@@ -434,7 +436,7 @@ class _Log:
 
     def uncaught(self, ended: Exit) -> _Report | None:
         """Returns the exception that ended the main thread of Python while sunder stopped the process."""
-        if ended.how not in UNCAUGHT_EXITS or ended.cause == STARTING_CLUSTER:
+        if ended.how not in UNCAUGHT_EXITS:
             return None
         report = self.last_before(ended)
         if report is None or TRACEBACK not in report.lines[0] or _INTERRUPTED.match(report.text):

@@ -137,7 +137,7 @@ class AlarmWatch:
                 began_ns=began_ns,
                 strict=self._is_strict,
                 expected=self._expected,
-                exits=[each for each in exits if each.node == node],
+                exits=[each for each in exits if each.node == node and not each.child],
                 declared=self._declared,
             )
             said = read_assertions(output.assertions, self._declared)

@@ -4,10 +4,12 @@ Each command is one operation, whose key is the name of its file. It is `ok` if 
 be started, and otherwise `info`. The checker `logs` judges the assertions that commands report.
 """
 
+from collections.abc import Mapping, Sequence
+
 import msgspec
 
 from sunder.checkers.health.crashes import FINISHED
-from sunder.checkers.health.expected import disruptions
+from sunder.checkers.health.expected import disruptions, heals, nodes_hit
 from sunder.checkers.health.faults import family_of
 from sunder.checkers.health.logs import last_fault, when
 from sunder.checkers.observations import list_exits
@@ -35,7 +37,10 @@ LAST = ("eventually_", "finally_")
 OWN_CHECKS = "own-checks"
 """The observation in a run without drivers: how many conditions the programs of each container have evaluated."""
 
-UNTIMED = "how long the containers' programs sent requests, because an SDK reports only the first success of an assertion"
+OWN_TRAFFIC = "own-traffic"
+"""The observation that goes with it: for each container, the latest time after which it has sent a packet."""
+
+UNTIMED = "how long the containers' programs checked answers, because an SDK reports only the first success of an assertion"
 
 
 class Ended(msgspec.Struct):
@@ -122,10 +127,33 @@ def _prove_own_load(history: History, checks: dict[str, int]) -> Proof:
             return mark_unmet(
                 name, f"{checking[0]} had finished before the first {family}: let it run longer"
             )
+    workloads = select_workloads(checks, history.header.nodes)
+    if finished.keys().isdisjoint(workloads) and (silence := _describe_silence(history, workloads)):
+        return mark_unmet(name, silence)
     scope = Scope.of_run(history, sum(checks.values()), "assertions", checking)
     return mark_met(
         name, f"there is no driver, and the programs of {', '.join(checking)} evaluated assertions", scope
     )
+
+
+def select_workloads(checks: Mapping[str, int], nodes: Sequence[str]) -> list[str]:
+    """Returns the containers that have evaluated assertions. Nodes count only if no other has, because they talk anyway."""
+    checking = [each for each in checks if checks[each]]
+    return [each for each in checking if each not in nodes] or checking
+
+
+def _describe_silence(history: History, workloads: list[str]) -> str:
+    """Says that the workloads sent nothing after the first fault of some family was healed, or returns ""."""
+    firsts = {family_of(op): op for op in reversed(disruptions(history))}.values()
+    ends = [next(heals(history, op, nodes_hit(op, history.header.nodes)), op).invoke.time for op in firsts]
+    for look in history.select_observations(OWN_TRAFFIC):
+        try:
+            sent = msgspec.convert(look.value, dict[str, int])
+        except msgspec.ValidationError as problem:
+            raise Undecidable(f"the observation `{look.f}` is malformed: {problem}") from None
+        if (last_ns := max(sent.get(each, 0) for each in workloads)) <= max(ends, default=0):
+            return f"{workloads[0]} sent nothing after about {last_ns / 1e9:.0f} s, so it may hang: read its log, or let it run longer"
+    return ""
 
 
 def _prove(

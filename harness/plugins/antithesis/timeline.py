@@ -16,11 +16,21 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from sunder.harness.common.errors import refuse_unknown
+from sunder.harness.common.errors import NodeProblem, refuse_unknown
 from sunder.harness.core.interpreter import Worker
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
-from sunder.harness.plugins.antithesis.checker import DRIVERS, LAST, OWN_CHECKS, Ended
+from sunder.harness.plugins.antithesis.checker import (
+    DRIVERS,
+    LAST,
+    OWN_CHECKS,
+    OWN_TRAFFIC,
+    Ended,
+    select_workloads,
+)
+from sunder.harness.worlds.nodes.node import RunningNode
+from sunder.harness.worlds.nodes.running import NodesWorld
+from sunder.harness.worlds.nodes.standbys import LOOK, read_traffic
 from sunder.harness.worlds.services import COMMAND_OUTPUT, QUIET, Service, list_services
 from sunder.history.generator import MS, NEVER, Ask, Context, Generator, Pending, Step
 from sunder.history.op import NEMESIS, TEST_COMMAND, Op
@@ -78,6 +88,9 @@ class Template(Participant):
         self._background: list[asyncio.Task[None]] = []
         self._read: dict[tuple[str, str], tuple[int, int]] = {}
         """For each service and file: how many lines have been read, and when."""
+        self._packets: dict[str, tuple[int, int]] = {}
+        """For each service: how many packets it had sent at the last look, and when that was."""
+        self._sent_ns: dict[str, int] = {}
         self.end_ns = NEVER
         """The planned end of the drivers. A quiet period at this time, or later, ends the faults."""
         self._quiet_until_ns = 0
@@ -117,6 +130,8 @@ class Template(Participant):
             services = list_services(self.session.world)
             counts = {each.name: count_checks(await each.read_records()) for each in services}
             self.session.recorder.observe(OWN_CHECKS, counts)
+            await self._await_traffic(select_workloads(counts, self.session.world.nodes))
+            self.session.recorder.observe(OWN_TRAFFIC, {**self._sent_ns})
         last = self._last
         if last and last.name.startswith(FINALLY) and self._interrupted:
             if (other := self._choose(self._select(EVENTUALLY), "last")) is None:
@@ -248,7 +263,7 @@ class Template(Participant):
         self.session.cluster.assertions.setdefault(service.name, []).extend(lines)
 
     async def _watch(self) -> None:
-        """Grants quiet periods."""
+        """Grants quiet periods. Without drivers, also notes which containers send packets."""
         with_commands = dict.fromkeys(each.service for each in self._commands)
         while True:
             for service in with_commands if self._select(*DRIVERS) else list_services(self.session.world):
@@ -256,6 +271,31 @@ class Template(Participant):
                     request, _, seconds = line.partition(" ")
                     await self._stop_faults(float(seconds) if seconds.replace(".", "", 1).isdecimal() else 0)
                     await service.touch(f"{QUIET}-{request}")
+            if not self._select(*DRIVERS):
+                await self._note_traffic()
+            await asyncio.sleep(LOOK_S)
+
+    def _list_running(self) -> list[RunningNode]:
+        world = self.session.world
+        return [e for e in world.list_watched() if e.is_launched] if isinstance(world, NodesWorld) else []
+
+    async def _note_traffic(self) -> None:
+        for node in self._list_running():
+            with suppress(NodeProblem):  # the next look tries again
+                now_ns = self.session.world.now_ns()
+                packets = read_traffic((await node.remote.run(LOOK)).output).packets
+                known, since_ns = self._packets.get(node.name, (packets, 0))
+                self._packets[node.name] = packets, now_ns
+                if packets > known:
+                    self._sent_ns[node.name] = since_ns
+
+    async def _await_traffic(self, names: Sequence[str]) -> None:
+        """Gives these containers the time of a recovery to send again, because a client may back off after a fault."""
+        world = self.session.world
+        began_ns, running = world.now_ns(), [each.name for each in self._list_running() if each.name in names]
+        while running and world.now_ns() < began_ns + self.session.test.recovery_ns:
+            if any(self._sent_ns.get(each, 0) >= began_ns for each in running):
+                return
             await asyncio.sleep(LOOK_S)
 
     # Quiet periods

@@ -36,13 +36,14 @@ from sunder.harness.worlds.containers.engine import (
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode, address_of
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.agents import guard
+from sunder.harness.worlds.nodes.children import CAPABILITY
 from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive, pack
 
 POLL_S = 0.1
-HELPER_RIGHTS = ("NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE")
+HELPER_RIGHTS = ("NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE", CAPABILITY)
 PROGRAMS = (
     *("/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr/bin", "/usr/lib", "/usr/local", "/usr/sbin"),
     *(HOME, FOLDER),

@@ -16,12 +16,14 @@ def adapt_program(program: Program, project: Project, name: str) -> Program:
     health = service.get("healthcheck", {})
     retrying_s = read_seconds(health.get("interval", "30s")) * health.get("retries", 3) if health else 0
     allowed_s = min(read_seconds(health.get("start_period", "")) + retrying_s, program.start_seconds)
-    grace = service.get("stop_grace_period")
+    grace, awaited = service.get("stop_grace_period"), service.get("depends_on", {})
     return replace(
         program,
         stop_seconds=program.stop_seconds if grace is None else read_seconds(grace),
         restart_seconds=max(program.restart_seconds, allowed_s),
         needs=_list_needs(project, name),
+        optional=tuple(other for other, how in awaited.items() if not how.get("required", True)),
+        restarts_with=tuple(other for other, how in awaited.items() if how.get("restart")),
     )
 
 

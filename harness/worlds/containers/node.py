@@ -31,6 +31,7 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.nodes.assertion_files import call_agent, list_paths
+from sunder.harness.worlds.nodes.children import AccountedChildren
 from sunder.harness.worlds.nodes.node import (
     HEALTH_S,
     LOG_S,
@@ -100,6 +101,7 @@ class ContainerNode(RunningNode):
         self.has_old_assertions = False
         """Whether the files have lines from before the test, which the next read must skip."""
         super().__init__(name, address, ContainerShell(name, client, helper, self._enter), program)
+        self.children = AccountedChildren(name, self.remote, "/proc/self/fd/8", is_outside=True)
 
     @property
     def root(self) -> str:
@@ -118,7 +120,8 @@ class ContainerNode(RunningNode):
         # The process may have exited since the last look. The shell then stays in the helper's empty network.
         network = f'{{ exec 9</proc/{self.pid}/ns/net; }} 2>/dev/null && exec nsenter --net=/proc/self/fd/9 "$@"; exec "$@"'
         return [
-            *(["bash", "-c", network, "bash"] if self.has_network else []),
+            # Descriptor 8 leads to a mount that outlasts this shell.
+            *("bash", "-c", "exec 8</run; " + (network if self.has_network else 'exec "$@"'), "bash"),
             "unshare",
             "--mount",
             "bash",
@@ -201,6 +204,9 @@ class ContainerNode(RunningNode):
         self._exited_ns, self._began, self._launches = began_ns, began_ns // 10**9, 1
         if await self._has_new_process():
             self._begin(time.monotonic_ns())
+        else:  # a busy engine has forgotten the event by now, but not the status
+            last = await self.exit()
+            self._unrecorded.append(last)
         await self._ask(self._note_exits)
 
     async def await_last_restart(self, began_ns: int) -> None:
@@ -354,11 +360,11 @@ class ContainerNode(RunningNode):
         return not seen["Running"]
 
     async def exit(self) -> str:
-        """Returns the oldest exit that is not recorded yet."""
+        """Returns the oldest exit that is not recorded yet, or the newest one if the container is down."""
         for _ in range(EVENT_ATTEMPTS):
             await self._ask(self._note_exits)
             if self._unrecorded:
-                return self._unrecorded.pop(0)
+                return self._unrecorded.pop(0 if self.has_network else -1)
             await asyncio.sleep(POLL_S_MAX)  # the engine reports the event a moment after the state
         seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
         self._exited_ns = time.time_ns()

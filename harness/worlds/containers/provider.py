@@ -34,6 +34,7 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, remove
 from sunder.harness.worlds.nodes import diagnosis
+from sunder.harness.worlds.nodes.children import CAPABILITY, AccountedChildren
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import SHARED_FOLDERS, NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import LOG, Program
@@ -111,6 +112,7 @@ class Containers(Provider):
                 f"The engine could not start a container: {trouble.explanation or trouble}"
             ) from trouble
         made = RunningNode(node, self._addresses[node], self._shell(node, client, container), program)
+        made.children = AccountedChildren(node, made.remote, "/run")
         made.shared_folders = SHARED_FOLDERS
         await made.write_files()
         return made
@@ -249,6 +251,7 @@ class Containers(Provider):
             "NET_ADMIN",
             "NET_RAW",
             "SYS_PTRACE",
+            CAPABILITY,
             *(c for each in self._mechanisms for c in each.capabilities),
         }
         options = {

@@ -11,6 +11,7 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from sunder.harness.worlds.nodes.remote import Remote, print_file
+from sunder.history.alarms import LOOPED, MANAGED, REPLACED, RESTARTED, VANISHED
 
 TREE = """
 tree=
@@ -52,7 +53,24 @@ class Ended(NamedTuple):
     at_ns: int
     has_manager: bool
     """Whether another program may have stopped it on purpose."""
+    is_in_loop: bool
+    """Whether no such program has a socket. Without one, it cannot hear of a fault."""
     is_replaced: bool = False
+
+    def describe(self, *, is_commanded: bool) -> str:
+        """Returns `Exit.how`. With `is_commanded`, a command of the user may have stopped the server."""
+        if not (self.has_manager or is_commanded):
+            return RESTARTED if self.is_replaced else VANISHED
+        if not self.is_replaced:
+            return MANAGED
+        return LOOPED if self.is_in_loop and not is_commanded else REPLACED
+
+
+class Elder(NamedTuple):
+    """A process that is as old as a server, or older. The server's children are younger."""
+
+    names: set[str]
+    has_socket: bool
 
 
 class Listener:
@@ -74,8 +92,10 @@ class Listener:
                 self._running_ns = asked_ns
                 return None
             elders = [] if old.is_wrapped else await self._list_elders(first, old)
-            has_manager = not (old.is_wrapped or (elders and all(PASSIVE & names for names in elders)))
-            self._ended = Ended(old, self._running_ns, time.monotonic_ns(), has_manager)
+            active = [each for each in elders if not PASSIVE & each.names]
+            has_manager = not (old.is_wrapped or (elders and not active))
+            is_in_loop = bool(active) and not any(each.has_socket for each in active)
+            self._ended = Ended(old, self._running_ns, time.monotonic_ns(), has_manager, is_in_loop)
         ended, new = self._ended, await self._find()
         if old and new and new[:2] == old[:2]:  # only its first thread has exited
             self._ended = None
@@ -96,12 +116,20 @@ class Listener:
         # Start scripts often run a temporary server that only they can reach.
         return re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
 
-    async def _list_elders(self, first: int, server: Server) -> list[set[str]]:
-        """Returns the names of each process that is as old as a server, or older. Its children are younger."""
+    async def _list_elders(self, first: int, server: Server) -> list[Elder]:
         tree = (await self._remote.run(f"{{ {TREE} tree {first}; echo $tree; }} 2>/dev/null")).output
         stats = {int(pid): await self._stat(int(pid)) for pid in re.findall(r"\d+", tree)}
         alive = {pid: int(fields[19]) for pid, fields in stats.items() if fields and fields[0] != "Z"}
-        return [await self._name(pid) for pid, started in alive.items() if started <= server.started]
+        return [
+            Elder(await self._name(pid), await self._has_socket(pid))
+            for pid, started in alive.items()
+            if started <= server.started
+        ]
+
+    async def _has_socket(self, pid: int) -> bool:
+        """A process whose descriptors are hidden may have one."""
+        files = (await self._remote.run(f"readlink /proc/{pid}/fd/* 2>/dev/null")).output
+        return "socket:" in files or not files
 
     async def _name(self, pid: int) -> set[str]:
         names = await self._remote.run(f"{{ readlink /proc/{pid}/exe; cat /proc/{pid}/comm; }} 2>/dev/null")

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import pairwise
 from pathlib import PurePosixPath
-from typing import IO, ClassVar, NamedTuple, get_args
+from typing import IO, Any, ClassVar, NamedTuple, get_args
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.world import IN_BACKGROUND, Reply, State
@@ -21,13 +21,14 @@ from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.agents.host import COMMANDS
 from sunder.harness.worlds.nodes.assertion_files import AssertionFiles, call_agent, list_paths
 from sunder.harness.worlds.nodes.callers import PRINT_TABLES, Callers, read_callers
+from sunder.harness.worlds.nodes.children import Children
 from sunder.harness.worlds.nodes.listener import EPHEMERAL, TREE, Listener
 from sunder.harness.worlds.nodes.log_files import READ_BYTES_MAX, LogFiles
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, LOG, SDK_OUTPUT, VERSION, Program
 from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import Signal, describe_signal
-from sunder.history.alarms import CONTROL, LEFT_CLUSTER, MANAGED, REPLACED, RESTARTED, VANISHED, Exit
+from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 
@@ -184,6 +185,7 @@ class RunningNode:
         self._watching = asyncio.Lock()
         self.log_files = LogFiles(remote)
         self._listener = Listener(remote, program.port)
+        self.children = Children(name)
         self._has_searched = False
 
     @property
@@ -199,8 +201,7 @@ class RunningNode:
     @property
     def pids(self) -> list[int]:
         """The program's first process, and the process that serves clients, which need not be its descendant."""
-        server = self._listener.server
-        return sorted({self.pid, server.pid if server else self.pid})
+        return sorted({self.pid, self._server_pid})
 
     @property
     def endpoint(self) -> tuple[str, int]:
@@ -364,6 +365,9 @@ class RunningNode:
         if not (is_dead or self._cause):
             with contextlib.suppress(NodeProblem):
                 await self._watch_server(is_last=is_last)
+        with contextlib.suppress(NodeProblem):
+            cause = self._cause or LEFT_CLUSTER * self.is_dismissed
+            await self.children.look(self.pid, self._server_pid, cause, is_dead=is_dead)
 
     async def _read_log_files(self, is_dead: bool) -> None:
         if is_dead and self.root:  # the files of a container can be read only while it runs
@@ -386,9 +390,8 @@ class RunningNode:
 
     async def written_outside(self) -> list[str]:
         """Returns the files outside the data directory to which the program is writing, except its logs."""
-        server, directory = self._listener.server, shlex.quote(self.program.directory)
         reply = await self.remote.run(
-            f"{{ readlink -f {directory}; {TREE} tree {self.pid}; tree {server.pid if server else self.pid}; "
+            f"{{ readlink -f {shlex.quote(self.program.directory)}; {TREE} tree {self.pid}; tree {self._server_pid}; "
             "for each in $tree; do find /proc/$each/fd -perm -u+w -xtype f -printf '%p %l\\n'; done; } 2>/dev/null"
         )
         folders = (self.program.directory, reply.output.partition("\n")[0] or ASSERTIONS, ASSERTIONS)
@@ -418,13 +421,10 @@ class RunningNode:
         listener.port = self.program.port or min(self.usual_ports, default=0)
         if not listener.port or (ended := await listener.look(self.pid, is_last=is_last)) is None:
             return
-        server, running_ns, at_ns, has_manager, is_replaced = ended
+        server, running_ns, at_ns, *_ = ended
         if server.pid == self.pid or any(each.at_ns > running_ns for each in self.exits):
             return  # this exit is recorded already
-        if has_manager or self._commanded_ns + COMMAND_EFFECT_NS >= running_ns:
-            how = REPLACED if is_replaced else MANAGED
-        else:
-            how = RESTARTED if is_replaced else VANISHED
+        how = ended.describe(is_commanded=self._commanded_ns + COMMAND_EFFECT_NS >= running_ns)
         cause = LEFT_CLUSTER if self.is_dismissed else ""
         self.exits.append(Exit(node=self.name, how=how, cause=cause, running_ns=running_ns, at_ns=at_ns))
 
@@ -437,7 +437,7 @@ class RunningNode:
         """Records exits. Each has the name of its program, and says how it exited."""
         cause = cause or (LEFT_CLUSTER if self.is_dismissed else "")
         is_job = not (self.program.port or self.usual_ports)
-        times = {"running_ns": self._running_ns, "at_ns": time.monotonic_ns()}
+        times: dict[str, Any] = {"running_ns": self._running_ns, "at_ns": time.monotonic_ns()}
         self.exits += [
             Exit(node=self.name, program=name, how=how, cause=cause, is_job=is_job, **times)
             for name, how in ended

@@ -72,6 +72,10 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     """The time from the stop signal until SIGKILL. None if the user has named none."""
     needs: dict[str, bool] = {}
     """The services that must run before each restart, directly or through others, and whether they must be healthy."""
+    optional: tuple[str, ...] = ()
+    """Those of them with `required: false`."""
+    restarts_with: tuple[str, ...] = ()
+    """Those of them with `restart: true`."""
     scrape: bytes = b""
     """A request for the metrics in Prometheus' text format. Empty if the program has no metrics."""
     directory: str = DIRECTORY

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from sunder.checkers.health.faults import SPARE_PROCESSES, UNCONFIRMED
+from sunder.checkers.health.faults import KILLED_LATE, SPARE_PROCESSES, UNCONFIRMED
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
@@ -38,6 +38,7 @@ from sunder.harness.worlds.nodes import names, usage
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.collection import Collection
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
+from sunder.harness.worlds.nodes.health_checks import await_health, list_unhealthy
 from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.mechanisms.points import Points
@@ -49,7 +50,7 @@ from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.standbys import await_life
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.nodes.transport import NodeTransport
-from sunder.harness.worlds.processes import KILLED_LATE, STOP_S, Processes, restart, states
+from sunder.harness.worlds.processes import STOP_S, Processes, restart, states
 from sunder.harness.worlds.services import Service
 from sunder.history import alarms
 from sunder.history.cluster_state import EXITED, ClusterState
@@ -134,6 +135,10 @@ class NodesWorld:
         self._injections = 0
         """The number of injections in progress. The nemesis decides which may overlap (core/lanes.py)."""
         self._started_ns: int | None = None
+        self._answered_ns = NEVER
+        """When all nodes had answered for the first time."""
+        self._unhealthy: set[str] = set()
+        """The services whose health checks failed before the run."""
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
         self._stopping: asyncio.Future[None] | None = None
@@ -230,6 +235,7 @@ class NodesWorld:
                 f"Not every node was ready after {start_seconds:g} s ({why or 'no answer'}). If this machine is "
                 "busy, use fewer nodes, or try again later."
             ) from None
+        self._answered_ns = time.monotonic_ns()
         await self.provider.check(self._nodes)
         self._others = await self.provider.watch_others()
         for node in self._nodes.values():
@@ -243,6 +249,7 @@ class NodesWorld:
         for node in self._watched.values():
             node.meet(self._watched)
             node.start_order = self._order
+        self._unhealthy = await list_unhealthy(self.list_watched())
         await self._notice_restarts()  # some databases keep exiting until the other nodes are ready
         await concurrently(node.announce_run() for node in self._nodes.values())
         self._started_ns = time.monotonic_ns()
@@ -481,31 +488,44 @@ class NodesWorld:
         settled = time.monotonic() + SETTLE_S * recovered
         watched = self._watched
         down = await from_each(watched.values() if recovered else (), _down)
+        back = [watched[name] for name, problem in down.items() if not (problem or watched[name].has_left)]
+        down |= await await_health(back, self._unhealthy)
         await asyncio.sleep(max(0, settled - time.monotonic()))
         async with self._noticing:
             unseen = await from_each(watched.values(), partial(_notice_exits, is_last=True))
         up = {name: _describe_return(watched[name]) for name, problem in down.items() if not problem}
         for name, other in self._others.items():
-            if down.get(name) == EXITED and [each.how for each in other.exits[-1:]] == ["exit status 0"]:
+            if (
+                down.get(name)
+                and not other.is_launched
+                and [each.how for each in other.exits[-1:]] == ["exit status 0"]
+            ):
                 down[name], up[name] = "", "it had done its job"
         self._has_looked_last = recovered
         return alarms.Processes(
             self.list_exits(),
             {name: problem for name in watched if (problem := down.get(name) or unseen[name])},
             up if recovered else msgspec.UNSET,
+            {name: count for name in watched if (count := watched[name].children.ordinary) is not None},
         )
 
     def list_exits(self) -> tuple[alarms.Exit, ...]:
-        return tuple(self._convert_exit_times(each) for node in self._watched.values() for each in node.exits)
+        return tuple(
+            self._convert_exit_times(each)
+            for node in self._watched.values()
+            for each in (*node.exits, *node.children.failures)
+        )
 
     def _convert_exit_times(self, ended: alarms.Exit) -> alarms.Exit:
         """Returns an exit with the times of the run."""
         zero_ns = self._started_ns or 0
+        has_served = ended.running_ns > self._answered_ns and not (ended.is_job or ended.program)
+        early = alarms.PEERS_READY if has_served else alarms.PEERS_STARTING
         return msgspec.structs.replace(
             ended,
             running_ns=ended.running_ns - zero_ns,
             at_ns=ended.at_ns - zero_ns,
-            cause=alarms.STARTING_CLUSTER if ended.at_ns < zero_ns else ended.cause,
+            cause=ended.cause or (early if ended.at_ns < zero_ns else ""),
         )
 
     async def absent(self) -> dict[str, str]:
@@ -602,6 +622,10 @@ class NodesWorld:
                     "compose file, or `stop_seconds` in `sunder.Timing`)"
                 )
                 self._report(alarms.Departure(name, text, has_killed=True))
+            for other in self._watched.values():
+                if name in other.program.restarts_with and other.name not in fault.nodes:
+                    text = f"sunder did not restart {other.name} with {name}, in spite of `restart: true`"
+                    self._report(alarms.Departure(other.name, text))
         return evidence
 
     async def _move(self, names: Iterable[str]) -> dict[str, tuple[str, str]]:

@@ -58,7 +58,10 @@ class StartOrder:
         """Waits until a node is launched. Returns False if that needs another heal."""
         while self.is_waiting(node.name):
             held = {name for name in node.program.needs if self.is_waiting(name)}
-            if await self._list_down(node) - held:
+            if down := await self._list_down(node) - held:
+                if down <= {*node.program.optional}:
+                    text = f"sunder let {node.name} wait for {min(down)}, in spite of `required: false`"
+                    self._report(Departure(node.name, text))
                 return False
             await asyncio.sleep(LOOK_S)
         return True

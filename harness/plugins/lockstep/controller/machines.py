@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from ipaddress import IPv4Network
 from itertools import count
 from pathlib import Path, PurePosixPath
@@ -92,7 +93,10 @@ class Machines(Provider):
         await made.write_files()
         if blueprint.entrypoint is not None:
             for other, condition in blueprint.conditions.items():
-                await self._await_service(node, other, condition, program.start_seconds * DEPENDENCY_SHARE)
+                with suppress(*[NotReady] * (other in program.optional)):
+                    await self._await_service(
+                        node, other, condition, program.start_seconds * DEPENDENCY_SHARE
+                    )
             await made.launch()
         self._made[node] = made
         return made

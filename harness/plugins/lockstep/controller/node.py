@@ -26,7 +26,8 @@ from sunder.harness.plugins.lockstep.protocol import Blueprint, Command
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.callers import Callers
-from sunder.harness.worlds.nodes.listener import Listener, Server
+from sunder.harness.worlds.nodes.children import Children, End
+from sunder.harness.worlds.nodes.listener import Elder, Listener, Server
 from sunder.harness.worlds.nodes.log_files import BYTES_MAX, LogFiles, lost_at
 from sunder.harness.worlds.nodes.node import BEGUN, EXIT, HEALTH_S, RunningNode, reason_in
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, SDK_OUTPUT, VERSION, Program
@@ -89,11 +90,23 @@ class _Listener(Listener):
     async def list_ports(self) -> frozenset[int]:
         return frozenset(ask("list_ports", self._remote.called))
 
-    async def _list_elders(self, first: int, server: Server) -> list[set[str]]:
-        return [{*names} for names in ask("list_elders", self._remote.called, server.pid)]
+    async def _list_elders(self, first: int, server: Server) -> list[Elder]:
+        return [
+            Elder({*names}, has_socket)
+            for names, has_socket in ask("list_elders", self._remote.called, server.pid)
+        ]
 
     async def _stat(self, pid: int) -> list[str]:
         return ["0"] * 20 if ask("has_process", self._remote.called, pid) else []
+
+
+class _Children(Children):
+    async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+        self.ordinary = self.ordinary or 0
+        return [
+            End(name, status, age_ns, is_fork, parent == server)
+            for name, status, age_ns, is_fork, parent in ask("take_ends", self._node)
+        ]
 
 
 class _LogFiles(LogFiles):
@@ -120,6 +133,7 @@ class SimulatedNode(RunningNode):
         super().__init__(name, address, _Shell(name, blueprint.command), program)
         self.blueprint, self._has_data = blueprint, has_data
         self.log_files = _LogFiles(self.remote)
+        self.children = _Children(name)
         self._asserted: dict[str, bytearray] = {}
         """All that was ever written to each file with assertions."""
         self.job = -1

@@ -309,6 +309,9 @@ class Control:
         """Returns when a process of a node's program has last ended."""
         return max(job.ended_ns for job in self.jobs if job.node.name == name and job.is_program)
 
+    def take_ends(self, name: str) -> list[tuple[str, int, int, bool, int]]:
+        return self._kernel.processes.ends.pop(self._nodes[name], [])
+
     def has_process(self, name: str, local_id: int) -> bool:
         return local_id in self._nodes[name].threads
 
@@ -338,9 +341,13 @@ class Control:
         )
         return server.local_id, opener.local_id, is_wrapped
 
-    def list_elders(self, name: str, local_id: int) -> list[tuple[str, str]]:
-        """Returns the names of the program's processes that have started before this one."""
-        return [_name(each) for each in list_program(self._nodes[name]) if each.local_id < local_id]
+    def list_elders(self, name: str, local_id: int) -> list[tuple[tuple[str, str], bool]]:
+        """Returns the names of the program's processes that have started before this one, and whether each has a socket."""
+        return [
+            (_name(each), any(file.startswith("socket:") for file in _list_open_files(each)))
+            for each in list_program(self._nodes[name])
+            if each.local_id < local_id
+        ]
 
     def list_callers(self, name: str) -> tuple[int, list[tuple[str, int, int]]]:
         """Returns how many connections a node has accepted from others, and the origin and segments of each open one."""

@@ -57,6 +57,8 @@ class Processes:
         self.on_end: list[Callable[[Process], None]] = []
         self.on_parent_end: list[Callable[[Node], None]] = []
         """Functions that are called when a thread ends that has started a process, which may get a signal then."""
+        self.ends: dict[Node, list[tuple[str, int, int, bool, int]]] = {}
+        """The children of programs that have ended: the name, the status, the age, `is_fork` and the parent."""
 
     # Beginnings
 
@@ -81,6 +83,7 @@ class Processes:
         self._scheduler.add(child)
         if process is not parent.process:
             process.next_mapping, parent.is_parent = parent.process.next_mapping, True
+            process.name, process.parent_id = parent.process.name, parent.process.local_id
             self._announce(process)
         if event == VFORK:
             process.vfork_parent, parent.call = parent, self._await_exec(process)
@@ -99,6 +102,8 @@ class Processes:
         process.memory.close()
         process.memory = thread.memory = Memory(process.pid)
         process.next_mapping, process.shared_mappings = FIRST_MAPPING, None
+        process.name = linux.read_proc(process.pid, "comm").strip().encode(errors="replace").decode()
+        process.is_fork = False
         thread.finish_call()
         self._map_clock(thread)
         if self.hides_processor:
@@ -203,9 +208,13 @@ class Processes:
         self._futexes.notice_death(process.node)
         job = process.job
         job.ended_ns = self._scheduler.now_ns
+        code = os.waitstatus_to_exitcode(status)
+        code = code if code >= 0 else 128 - code
         if job.first is process:
-            code = os.waitstatus_to_exitcode(status)
-            self.end_job(job, code if code >= 0 else 128 - code)
+            self.end_job(job, code)
+        elif job.is_program or job.status is not None:
+            end = process.name, code, job.ended_ns - process.started_ns, process.is_fork, process.parent_id
+            self.ends.setdefault(process.node, []).append(end)
         for notice in self.on_end:
             notice(process)
 

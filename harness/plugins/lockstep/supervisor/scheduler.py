@@ -101,6 +101,10 @@ class Process:
     shared_mappings: list[SharedMapping] | None = None
     """None if they have changed since the last look."""
     vfork_parent: Thread | None = None
+    parent_id: int = 0
+    name: str = ""
+    is_fork: bool = True
+    """Whether it still runs the program of its parent."""
 
 
 class Wait(Struct, frozen=True):

@@ -400,7 +400,11 @@ def test_a_service_restarts_as_its_compose_file_says_and_its_crash_is_reported(p
     """The node fails twice before it serves, and once more during the run."""
     script = "mkdir /1 || mkdir /2 && exit 3; mkdir /3 && exec timeout 1.5 SERVE; SERVE"
     printed = sunder(f"{write_project(place, script, restart='on-failure')} --nemesis none", place, 1)
-    assert "crashes" in printed and "exit status 124" in printed and "exit status 3" not in printed
+    assert (
+        "crashes" in printed
+        and "exit status 124" in printed
+        and "before the run (exit status 3), while" in printed
+    )
     assert str(read_run(place)["controller.log"]).count("the store is ready") == 2
 
 

@@ -17,7 +17,7 @@ from sunder.harness.worlds.nodes import agent, programs
 from sunder.harness.worlds.nodes import node as nodes
 from sunder.harness.worlds.nodes.node import RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import Program
-from sunder.history.alarms import MANAGED, REPLACED, RESTARTED, VANISHED
+from sunder.history.alarms import LOOPED, MANAGED, REPLACED, RESTARTED, VANISHED
 
 SERVER = """
 import os, signal, socket, sys, time
@@ -85,11 +85,12 @@ async def appears(path: Path) -> None:
     ("command", "exits"),
     [
         ("while :; do SERVER exits; done", [RESTARTED]),
-        (f"{sys.executable} -c '{MANAGER}' SERVER exits", [REPLACED]),
+        (f"{sys.executable} -c '{MANAGER}' SERVER exits", [LOOPED]),
+        (f"{sys.executable} -c 'import socket; api = socket.socket(); {MANAGER}' SERVER exits", [REPLACED]),
         ("SERVER reopens; sleep 600", []),
         ("SERVER forks; sleep 600", []),
     ],
-    ids=["loop", "manager", "reopens", "forks"],
+    ids=["loop", "loop in Python", "manager", "reopens", "forks"],
 )
 def test_a_server_has_exited_if_its_process_and_its_socket_are_new(
     folder: Path, command: str, exits: list[str]

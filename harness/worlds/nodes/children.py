@@ -1,0 +1,154 @@
+"""Finds out how the children of a node's program have ended. Only their parents and the kernel know that.
+
+In containers, the kernel's process accounting (`man 5 acct`) appends a record to a file for each process that ends. It
+covers one PID namespace, and needs no agent. Hosts and pods go without it, because their owner may use it already.
+"""
+
+import base64
+import re
+import shlex
+import struct
+import time
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from sunder.checkers.health.crashes import FATAL_SIGNALS, HELPER_NS
+from sunder.harness.worlds.nodes.listener import TREE, WRAPPERS
+from sunder.harness.worlds.nodes.remote import Remote
+from sunder.harness.worlds.processes import describe_signal
+from sunder.history.alarms import Child, Exit
+
+CAPABILITY = "SYS_PACCT"
+FILE = "sunder-exits"
+
+RECORD = struct.Struct("=BB2xI8xII4xf16x16s")
+"""The flags, the version, the status, the PID, the parent, the age in hundredths of a second, and the name."""
+FORKED, VERSION = 1, 3
+
+CONTROL_STATUS = 42
+ENABLE = f"import ctypes, sys; ctypes.CDLL(None).acct(sys.argv[1].encode()); sys.exit({CONTROL_STATUS})"
+"""Turns accounting on. The end of this program is the known signal that shows that it works."""
+
+ENDED_BY_OTHERS = frozenset((124, *range(129, 160)))
+"""The statuses after `timeout`, and after signals such as SIGTERM and SIGPIPE."""
+
+ROUTINE = {"postgres": (1, 2), "postmaster": (1, 2), "redis-": (255,), "valkey-": (255,)}
+"""The statuses with which forks end a session or obey their parent, by the beginning of their names."""
+
+OWN_STATUSES = range(2, 124)
+"""The statuses that mean neither a lost connection nor a program that could not be started."""
+
+
+class End(NamedTuple):
+    """A child that has ended."""
+
+    name: str
+    status: int
+    """As a shell reports it."""
+    age_ns: int
+    is_fork: bool
+    """Whether it has run no program of its own."""
+    is_of_server: bool
+
+    @property
+    def is_fatal(self) -> bool:
+        return f"exit status {self.status}" in FATAL_SIGNALS
+
+    @property
+    def is_server_failure(self) -> bool:
+        return self.is_fork and self.is_of_server and self.status in OWN_STATUSES
+
+    @property
+    def is_failure(self) -> bool:
+        """False if the end explains itself. The status of a shell or a short helper is an answer to its parent."""
+        is_routine = any(self.name.startswith(name) and self.status in ROUTINE[name] for name in ROUTINE)
+        if self.status in (0, *ENDED_BY_OTHERS) or self.name in WRAPPERS or (self.is_fork and is_routine):
+            return self.is_fatal
+        return self.is_server_failure or self.age_ns >= HELPER_NS
+
+
+class Children:
+    """Keeps the account of one node. This class sees no child; each world that can see them derives its own."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self.failures: list[Exit] = []
+        self.ordinary: int | None = None
+        """The number of all other ends. None if children are not watched."""
+        self._looked_ns = time.monotonic_ns()
+
+    async def look(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
+        """Notes the new ends. `cause` is what sunder has done to end the program. Raises NodeProblem."""
+        asked_ns = time.monotonic_ns()
+        for end in await self._take(first, server, is_dead=is_dead):
+            # A child may abort when it sees its parent die, just before it is killed itself.
+            if cause != describe_signal("KILL") and (end.is_fatal if cause else end.is_failure):
+                self.failures.append(
+                    Exit(
+                        node=self._node,
+                        program=end.name,
+                        how=f"exit status {end.status}",
+                        running_ns=self._looked_ns,
+                        at_ns=time.monotonic_ns(),
+                        child=Child(end.age_ns, end.is_server_failure),
+                    )
+                )
+            else:
+                self.ordinary = (self.ordinary or 0) + 1
+        self._looked_ns = asked_ns
+
+    async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+        return ()
+
+
+class AccountedChildren(Children):
+    def __init__(self, node: str, remote: Remote, folder: str, *, is_outside: bool = False) -> None:
+        """With `is_outside`, the shell runs in a helper. Accounting stops when `folder` is unmounted."""
+        super().__init__(node)
+        self._remote, self._file, self._is_outside = remote, f"{folder}/{FILE}", is_outside
+        self._first = self._server = self._read = 0
+        self._members: set[int] = set()
+        """The program's processes, by the PIDs that the node sees. Health checks and sunder's commands are not among them."""
+
+    async def _take(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
+        if first != self._first and not is_dead:
+            await self._enable(first)
+            self._first, self._members = first, set()
+        trees = "" if is_dead else "".join(f"tree {each}; " for each in sorted({first, server}))
+        reply = await self._remote.run(
+            f'{{ {TREE} {trees} for each in $tree; do line=; read -rd "" line </proc/$each/status; '
+            "[[ $line =~ NSpid:[[:blank:]0-9]+ ]] && echo $BASH_REMATCH; done; "
+            f"echo '#'; tail -c +{self._read + 1} {self._file} | base64 -w0; }} 2>/dev/null"
+        )
+        listed, _, encoded = reply.output.partition("#")
+        pids = {int(own[0]): int(own[-1]) for own in map(str.split, re.findall(r"NSpid: (.+)", listed))}
+        self._members.update(pids.values())
+        self._server = pids.get(server, self._server)
+        content = base64.b64decode(encoded)
+        size = len(content) - len(content) % RECORD.size
+        self._read += size
+        return self._select_own(content[:size])
+
+    async def _enable(self, first: int) -> None:
+        command = shlex.join(["python3", "-IS", "-c", ENABLE, self._file])
+        if self._is_outside:  # a container with `pid: host` has no namespace of its own
+            command = f"grep -q '^NSpid.*\\s1$' /proc/{first}/status && nsenter -t {first} -p {command}"
+        await self._remote.run(f"{{ : >>{self._file}; {command}; }} 2>/dev/null")
+
+    def _select_own(self, records: bytes) -> list[End]:
+        """Reads backwards, because a parent that no look has seen ends after its children."""
+        found: list[tuple[int, End]] = []
+        for flags, version, code, pid, parent, age, name in reversed([*RECORD.iter_unpack(records)]):
+            if version != VERSION:
+                continue
+            status = 128 + (code & 127) if code & 127 else code >> 8
+            if pid in self._members or parent in self._members:
+                self._members.add(pid)
+                called = name.partition(b"\0")[0].decode(errors="replace")
+                found.append(
+                    (pid, End(called, status, int(age * 1e7), bool(flags & FORKED), parent == self._server))
+                )
+            elif status == CONTROL_STATUS:
+                self.ordinary = self.ordinary or 0
+        self._members -= {pid for pid, _ in found}
+        return [end for pid, end in reversed(found) if pid != (1 if self._is_outside else self._first)]
