@@ -249,6 +249,18 @@ def test_the_silent_end_of_a_child_counts_unless_it_is_ordinary(tmp_path: Path, 
 
 
 @in_both_worlds
+def test_a_start_script_may_run_a_server_before_it_becomes_the_real_one(tmp_path: Path, world: str) -> None:
+    case = copy_case(tmp_path, "node-named-bootstrap-panics")
+    recovery = "import socket, time; port = socket.create_server(('', 8000)); time.sleep(3)"
+    script = f'[ -e /data/log ] && python3 -c "{recovery}"; exec python3 /server.py'
+    change(case, "db-bootstrap", environment=None)
+    change(case, "db2", entrypoint=["bash", "-c", script])
+    kill = "[{at: 1s, fault: kill, nodes: db2, for: 0.5s}]"
+    result = case.judge(f"{RUN} --client kv.py --world {world} --time 9s --faults '{kill}'")
+    assert "node:db2" in select_obligations(result, "met"), result["message"]
+
+
+@in_both_worlds
 def test_a_restart_loop_is_no_manager(tmp_path: Path, world: str) -> None:
     case = copy_case(tmp_path, "node-named-bootstrap-panics")
     edit(case, "len(kept) == 100 and not is_restart", "len(log) > 25 and not is_restart and os._exit(0)")

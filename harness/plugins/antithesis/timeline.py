@@ -348,7 +348,7 @@ def count_checks(records: Sequence[str]) -> int:
     """Counts the conditions that a container's programs have evaluated. Those before `setup_complete` tested no fault."""
     checks = 0
     for line in records:
-        with suppress(msgspec.DecodeError):  # the checker `logs` judges such lines
+        with suppress(msgspec.DecodeError, RecursionError):  # the checker `logs` judges such lines
             match msgspec.json.decode(line):
                 case {"antithesis_setup": _}:
                     checks = 0

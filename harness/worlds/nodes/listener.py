@@ -2,7 +2,8 @@
 
 A shell or a supervisor hides the exit of the server, because the node's first process goes on. The server is the
 oldest process with the listening socket. It was replaced if it is gone, and another process listens on another socket.
-So a server may open its port again, or pass its socket on to a child.
+So a server may open its port again, or pass its socket on to a child. A start script may also run a server for a
+moment, as for a recovery, before it becomes the real one with `exec`.
 """
 
 import re
@@ -82,6 +83,8 @@ class Listener:
         self.server: Server | None = None
         self._running_ns = 0
         self._ended: Ended | None = None
+        self._programs = 0
+        """How many elders of a wrapped server were more than shells when it was found."""
 
     async def look(self, first: int, *, is_last: bool = False) -> Ended | None:
         """Returns the earlier server once, if it has exited. `first` is the first process of the node's program."""
@@ -102,10 +105,20 @@ class Listener:
             return None
         if ended and not (new or is_last or (asked_ns > ended.at_ns + GONE_NS and not ended.has_manager)):
             return None
+        if ended and not new and await self._count_programs(first, ended.server) > self._programs:
+            return None  # a script has become a program, which may listen soon
         self.server, self._running_ns, self._ended = new, asked_ns, None
+        self._programs = await self._count_programs(first, new) if new else 0
         if ended and new:
-            return None if ended.server.sockets & new.sockets else ended._replace(is_replaced=True)
+            was_step = ended.server.is_wrapped and new[:2] < ended.server[:2]
+            return (
+                None if was_step or ended.server.sockets & new.sockets else ended._replace(is_replaced=True)
+            )
         return ended
+
+    async def _count_programs(self, first: int, server: Server) -> int:
+        elders = await self._list_elders(first, server) if server.is_wrapped else []
+        return sum(not PASSIVE & each.names for each in elders)
 
     async def list_ports(self) -> frozenset[int]:
         """Returns the TCP ports on which the node listens for other machines."""
@@ -123,7 +136,7 @@ class Listener:
         return [
             Elder(await self._name(pid), await self._has_socket(pid))
             for pid, started in alive.items()
-            if started <= server.started
+            if started <= server.started and pid != server.pid
         ]
 
     async def _has_socket(self, pid: int) -> bool:
