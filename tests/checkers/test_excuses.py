@@ -78,6 +78,12 @@ def test_an_error_of_sunder_excuses_no_alarm_that_was_recorded_before_it() -> No
     assert judge(tell(*rest, guarantees={"logs": True})).verdict == "harness-error"
 
 
+def test_an_always_must_be_evaluated() -> None:
+    scan = pair(1, "probe", "logs", value={}, meta={"always": {"kept": True, "rare": False}})
+    found = {each.name: each.status for each in judge(tell(scan, guarantees={"logs": True})).obligations}
+    assert (found["assertion:kept"], found["assertion:rare"]) == ("met", "open")
+
+
 SLOW_START = heal(2, "restart", nodes=["n1", "n2"], after={"n1": STARTING})
 LOOKS = [*observe(3, "cluster-state", {"silent": ["n1"]}), *observe(4, "cluster-state", {})]
 

@@ -138,3 +138,13 @@ def test_each_key_may_have_its_own_positions() -> None:
     puts = changes()[:-2]
     answers = [*watch("x", (1, "x", 7), (2, "x", 9)), *watch("y", (5, "y", 8))]
     assert sunder.check([*puts, *answers]).verdict is Valid.VALID
+
+
+def test_a_write_that_only_the_latest_of_several_watches_has_passed_is_lost() -> None:
+    events: list[Op] = []
+    for value in range(1, 6):
+        asked = [Op(0, "invoke", "put", "x", value), Op(1, "invoke", "watch", value=min(value - 1, 3))]
+        events += [asked[0], asked[0].complete_as("ok", [])]
+        events += [asked[1], asked[1].complete_as("ok", [(value, "x", value)])] if value != 4 else []
+    verdict = Watch().check(History(Header(guarantees={"watch": True}), events))
+    assert [each.kind for each in verdict.anomalies] == ["lost"]
